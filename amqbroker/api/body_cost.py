@@ -1,4 +1,4 @@
-"""Refuses a JSON body that would take too much memory once it is parsed.
+"""Refuses a JSON or YAML body that would take too much memory once it is parsed.
 
 The three bytes `[],` become an object of 64, so the body's size alone is no limit. The estimate
 counts the punctuation outside strings, because a message's payload is often JSON too.
@@ -14,6 +14,7 @@ import anyio.lowlevel
 
 from amqbroker.api.http import ApiError
 from amqbroker.core.resources.alarms import format_megabytes
+from amqbroker.management.definitions.files import is_json
 
 # The limit for a body with neither a message nor definitions. Its strings can take far more than
 # their size too, as patterns or as lists of words.
@@ -21,6 +22,9 @@ ORDINARY_BYTES_MAX: Final = 1024 * 1024
 CHUNK_BYTES: Final = 128 * 1024
 # The memory that each of these characters stands for. A quote stands for a whole string.
 COSTS: Final = {"{": 192, "{}": -128, "[": 96, '"': 56, ",": 40}
+# The same for YAML, in which they are counted within strings too, and for a value of an alias.
+YAML_COSTS: Final = {b"{": 192, b"[": 96, b"- ": 192, b":": 128, b",": 64}
+REPEATED_VALUE_BYTES: Final = 64
 # In definitions, a comma within a string may separate words, such as a user's tags.
 WORD_BYTES: Final = 64
 # The objects of any request may take this much.
@@ -36,22 +40,42 @@ TEXT_COPIES: Final = 2
 
 
 async def check_cost(
-    body: bytes, free_bytes: int, *, is_definitions: bool = False, is_message: bool = False
+    body: bytes,
+    free_bytes: int,
+    *,
+    is_definitions: bool = False,
+    is_message: bool = False,
+    may_be_yaml: bool = False,
 ) -> None:
     """Raise 413 if the parsed body would exceed its limit or the node's free memory."""
     if len(body) > ORDINARY_BYTES_MAX and not (is_definitions or is_message):
         raise ApiError(413, "payload_too_large", f"the body exceeds {ORDINARY_BYTES_MAX} bytes")
-    object_bytes, width = await _measure(body, WORD_BYTES if is_definitions else 0)
-    allowance = DEFINITIONS_FACTOR * len(body) if is_definitions else 0
+    if (is_definitions or may_be_yaml) and not is_json(body):
+        object_bytes, width = await _measure_yaml(body), 1 if body.isascii() else WIDTH_MAX
+    else:
+        object_bytes, width = await _measure(body, WORD_BYTES if is_definitions else 0)
+        if object_bytes > OBJECT_BYTES_MAX + (
+            DEFINITIONS_FACTOR * len(body) if is_definitions else 0
+        ):
+            raise ApiError(413, "payload_too_large", "the body has too many JSON values")
     needed = object_bytes + TEXT_COPIES * width * len(body)
-    if object_bytes > OBJECT_BYTES_MAX + allowance:
-        raise ApiError(413, "payload_too_large", "the body has too many JSON values")
     if needed > max(free_bytes, OBJECT_BYTES_MAX):
         reason = (
             f"the body needs about {format_megabytes(needed)} of memory, but the node has only "
             f"{format_megabytes(free_bytes)} free"
         )
         raise ApiError(413, "payload_too_large", reason)
+
+
+async def _measure_yaml(body: bytes) -> int:
+    from amqbroker.text.yaml_reader import repeated_values_max
+
+    may_have_aliases = b"&" in body and b"*" in body
+    total = REPEATED_VALUE_BYTES * repeated_values_max(len(body)) if may_have_aliases else 0
+    for at in range(0, len(body), CHUNK_BYTES):
+        total += sum(cost * body.count(x, at, at + CHUNK_BYTES) for x, cost in YAML_COSTS.items())
+        await anyio.lowlevel.checkpoint()
+    return total
 
 
 async def _measure(body: bytes, word_bytes: int) -> tuple[int, int]:

@@ -43,7 +43,7 @@ from amqbroker.api.http import (
 )
 from amqbroker.api.openapi import inputs, objects
 from amqbroker.api.openapi.operations import Operation, listing_of, object_of
-from amqbroker.api.openapi.plans import DEPLOYMENT, PLAN, REQUESTS
+from amqbroker.api.openapi.plans import DEPLOYMENT, DEPLOYMENT_OPTIONS, PLAN, REQUESTS
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.management.schema import flag, integer, list_of, record, table, text, texts
 
@@ -443,7 +443,8 @@ SECTIONS: Final[dict[str, list[Endpoint]]] = {
                  definitions.import_definitions, Operation(_DONE, objects.DEFINITIONS)),
         Endpoint(POST, ["plan"], MANAGEMENT, plans.plan, Operation({200: PLAN}, REQUESTS)),
         Endpoint(POST, ["apply", "apply/{vhost}"], MANAGEMENT,
-                 plans.apply_definitions, Operation({200: PLAN}, DEPLOYMENT, _APPLY)),
+                 plans.apply_definitions,
+                 Operation({200: PLAN}, DEPLOYMENT, _APPLY, DEPLOYMENT_OPTIONS)),
         Endpoint(GET, ["cluster-name"], MANAGEMENT,
                  cluster.get_cluster_name, Operation({200: record(name=text())})),
         Endpoint(PUT, ["cluster-name"], ADMINISTRATOR,

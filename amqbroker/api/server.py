@@ -234,7 +234,8 @@ class HttpServer:
             {name.lower(): value for name, value in request.headers.items()},
         )
 
-        if method != GET and any(map(DRY_RUN_NAME.fullmatch, api_request.query)):
+        has_own_options = method == GET or route.handler is plans.apply_definitions
+        if not has_own_options and any(map(DRY_RUN_NAME.fullmatch, api_request.query)):
             raise bad_request("a dry run has its own request: POST /api/plan")
 
         await check_authorized(self._api, api_request, route.check)
@@ -263,6 +264,7 @@ class HttpServer:
             document,
             free_bytes,
             is_definitions=is_definitions,
+            may_be_yaml=route.handler is plans.apply_definitions,
             is_message=route.handler is messages.publish,
         )
 

@@ -48,13 +48,14 @@ from amqbroker.commands.address import CONTROL_VERSION, socket_address
 from amqbroker.commands.audit import ACTOR
 from amqbroker.commands.body_output import BODY_COMMANDS, PendingResponse, reserved_output
 from amqbroker.commands.coverage import recording_omissions
-from amqbroker.commands.large_json import LoneSurrogateError, parse_json
+from amqbroker.commands.large_json import parse_json
 from amqbroker.commands.registry import Commands, Result, Rows, next_rows
 from amqbroker.core.events.audit import Actor
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.resources.file_limit import INTERNAL, is_unreserved
 from amqbroker.store.io.open_file import creation_failure
+from amqbroker.text.json_reader import LoneSurrogateError
 
 # Large enough to import the definitions of 100,000 queues in one request.
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024

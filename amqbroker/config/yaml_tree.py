@@ -6,14 +6,15 @@ parser, and start faster.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any
 
 import yaml
 from yaml.reader import Reader, ReaderError
+from yaml.resolver import Resolver
 
 from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree
-
-_MERGE_TAG: Final = "tag:yaml.org,2002:merge"
+from amqbroker.text.decoding import finish
+from amqbroker.text.yaml_reader import Path, YamlError, YamlReader, line_of
 
 
 def yaml_text(data: bytes) -> str:
@@ -35,89 +36,41 @@ def from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:
     Return None if the text is empty or is not valid YAML.
     """
     try:
-        node = yaml.compose(text, Loader=yaml.SafeLoader)
-    except yaml.MarkedYAMLError as error:
-        mark = error.problem_mark or error.context_mark
-        where = source if mark is None else f"{source}:{mark.line + 1}"
-        problems.append(Problem(where, f"invalid YAML: {error.problem or error.context}"))
+        return finish(_TreeReader(text, source, problems).read())
+    except YamlError as error:
+        problems.append(Problem(f"{source}:{error.line}", error.reason))
         return None
-    except yaml.YAMLError as error:
-        problems.append(Problem(source, f"invalid YAML: {str(error).splitlines()[0]}"))
-        return None
-    if node is None:
-        return None
-    return _YamlReader(source, problems).tree(node)
 
 
-class _YamlReader:
-    """Converts YAML nodes to a tree, with `source:line` as the location of each value."""
+class _TreeReader(YamlReader[Tree]):
+    """Makes a tree with `source:line` as the location of each value."""
 
-    def __init__(self, source: str, problems: list[Problem]) -> None:
+    def __init__(self, text: str, source: str, problems: list[Problem]) -> None:
+        super().__init__(text, yaml.SafeLoader)
         self._source = source
         self._problems = problems
-        self._scalar_loader = yaml.SafeLoader("")
-        self._ancestors: list[yaml.Node] = []
+        self._resolver: Any = Resolver()
 
-    def tree(self, node: yaml.Node) -> Tree:
-        where = self._location(node)
-        if node in self._ancestors:
-            self._problems.append(Problem(where, "a value cannot contain itself"))
+    def scalar(self, event: Any, path: Path) -> Tree:
+        where, text = self._location(event), event.value
+        tag = event.tag or self._resolver.resolve(yaml.ScalarNode, text, event.implicit)
+        if tag.endswith(":null"):
             return Leaf(where, None, None)
-        self._ancestors.append(node)
-        try:
-            if isinstance(node, yaml.MappingNode):
-                return self._read_table(node, where)
-            if isinstance(node, yaml.SequenceNode):
-                return Sequence(where, [self.tree(item) for item in node.value])
-            return self._read_leaf(node, where)
-        finally:
-            self._ancestors.pop()
+        flags = yaml.SafeLoader.bool_values if tag.endswith(":bool") else {}
+        return Leaf(where, flags.get(text.lower(), text), text)
 
-    def _read_table(self, node: yaml.MappingNode, where: str) -> Table:
-        table = Table(where)
-        merged: list[Table] = []
-        for key_node, value_node in node.value:
-            key_where = self._location(key_node)
-            if key_node.tag == _MERGE_TAG:
-                merged += self._merge_sources(value_node, key_where)
-                continue
-            if not isinstance(key_node, yaml.ScalarNode):
-                self._problems.append(Problem(key_where, "a key must be a string"))
-                continue
-            key = str(key_node.value)
-            if key in table.items:
-                first_location = table.key_locations[key]
-                self._problems.append(
-                    Problem(key_where, f"{key!r} appears twice; first at {first_location}")
-                )
-                continue
-            table.put(key, key_where, self.tree(value_node))
-        for other in merged:
-            for key, value in other.items.items():
-                if key not in table.items:
-                    table.put(key, other.key_locations[key], value)
+    def sequence(self, start: Any, items: list[Tree]) -> Tree:
+        return Sequence(self._location(start), items)
+
+    def mapping(self, start: Any, items: dict[str, Tree], keys: dict[str, Any]) -> Tree:
+        table = Table(self._location(start))
+        for key, value in items.items():
+            table.put(key, self._location(keys[key]), value)
         return table
 
-    def _merge_sources(self, node: yaml.Node, where: str) -> list[Table]:
-        """Return the tables that a `<<` merge key refers to, in order of precedence.
+    def duplicate(self, name: str, event: Any, first: Any) -> None:
+        text = f"{name!r} appears twice; first at {self._location(first)}"
+        self._problems.append(Problem(self._location(event), text))
 
-        Keys in the table that contains the `<<` take precedence over all merged tables.
-        """
-        tree = self.tree(node)
-        found = tree.items if isinstance(tree, Sequence) else [tree]
-        if any(
-            isinstance(item, Sequence) or (isinstance(item, Leaf) and item.text) for item in found
-        ):
-            self._problems.append(Problem(where, "<< requires a mapping or a list of mappings"))
-        return [item for item in found if isinstance(item, Table)]
-
-    def _read_leaf(self, node: yaml.Node, where: str) -> Leaf:
-        try:
-            value = self._scalar_loader.construct_object(node)
-        except yaml.YAMLError, ValueError:
-            # An unknown tag or an invalid date: fall back to the raw string.
-            value = node.value
-        return Leaf(where, value, None if value is None else str(node.value))
-
-    def _location(self, node: yaml.Node) -> str:
-        return f"{self._source}:{node.start_mark.line + 1}" if self._source else ""
+    def _location(self, event: Any) -> str:
+        return f"{self._source}:{line_of(event)}" if self._source else ""

@@ -28,8 +28,9 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
-from amqbroker.management.values import DEPTH_MAX, is_too_deep
+from amqbroker.management.values import DEPTH_MAX
 from amqbroker.runtime import log
+from amqbroker.text.json_reader import is_deeper
 from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
 from amqbroker.transfer.link_ends import hand_over_queue
@@ -287,7 +288,7 @@ def list_global_parameters(broker: Broker, name: str | None = None) -> list[dict
 def encode_value(value: object) -> str:
     """Encode a parameter value as JSON for storage, or raise `ManagementError`."""
     # A value that is nested too deeply could be stored, but not listed afterwards.
-    if is_too_deep(value):
+    if is_deeper(value, DEPTH_MAX):
         raise ManagementError(BAD_ARGUMENT, f"the value is nested deeper than {DEPTH_MAX} levels")
     try:
         return json.dumps(value, allow_nan=False)

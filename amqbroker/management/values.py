@@ -57,15 +57,6 @@ def table_to_json(table: Table) -> dict[str, object]:
     return {name: to_json(item) for name, item in table.items()}
 
 
-def is_too_deep(value: object, depth: int = 0) -> bool:
-    """Return whether a JSON value is nested deeper than DEPTH_MAX."""
-    if isinstance(value, dict):
-        value = list(value.values())
-    if not isinstance(value, list):
-        return False
-    return depth >= DEPTH_MAX or any(is_too_deep(item, depth + 1) for item in value)
-
-
 def arguments_error(table: dict[str, object], path: str) -> str:
     """Return why a JSON object is no valid table of arguments, or "" if it is one."""
     if problem := field_value_error(table, path):

@@ -12,7 +12,8 @@ from amqbroker import presence
 from amqbroker.config import Config
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.apply_config import override_imported_users, warn_if_no_users
-from amqbroker.management.definitions.export import format_counts, read_document
+from amqbroker.management.definitions.export import format_counts
+from amqbroker.management.definitions.files import read_document
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.definitions.topology import SKIPPED_WITH_BINDINGS
 from amqbroker.node import Node
@@ -117,7 +118,8 @@ def _cite(file: str, lines: list[str]) -> list[str]:
 def read_definitions(file: str) -> dict[str, object]:
     """Read and parse a definitions file. Raises DefinitionsError."""
     try:
-        return read_document(Path(file).read_bytes())
+        with open(file, "rb") as stream:
+            return read_document(stream)
     except OSError as error:
         raise DefinitionsError(f"{file}: cannot be read: {error.strerror}") from None
     except ValueError as error:

@@ -14,6 +14,8 @@ from amqbroker.commands.registry import Rows
 from amqbroker.config.model import DEFAULT_VHOST
 from amqbroker.core.broker import Broker as Core
 from amqbroker.core.client_problems import CHANNEL_LIMIT, TLS_FAILED, UNFINISHED_PUBLISH
+from amqbroker.management.definitions.files import read_document
+from amqbroker.management.definitions.scope import describes_broker
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings.summary import (
     describe,
@@ -187,6 +189,30 @@ class Inspection:
         """Create or replace a policy. Raises ManagementError if it is invalid."""
         policy = {"name": name, "pattern": pattern, "definition": dict(definition)}
         self._query("set_policy", vhost, **policy, priority=priority, apply_to=apply_to)
+
+    def apply_definitions(
+        self,
+        file: str | PathLike[str],
+        vhost: str | None = None,
+        *,
+        prune: str = "",
+        allow_message_loss: bool = False,
+    ) -> list[str]:
+        """Make the broker match a JSON or YAML file, as `amqbroker ctl apply_definitions` does.
+
+        By default, a file that names no virtual host is for `/`. Return the warnings. Raises
+        ValueError if the file cannot be parsed, and ManagementError if it cannot be applied.
+        """
+        with open(file, "rb") as stream:
+            try:
+                document = read_document(stream)
+            except ValueError as error:
+                raise ValueError(f"{file}: {error}") from None
+        if vhost is None:
+            vhost = "" if describes_broker(document) else DEFAULT_VHOST
+        options = {"prune": prune, "allow_message_loss": allow_message_loss}
+        rows = self._query("apply_definitions", vhost, definitions=document, **options)
+        return [row["item"]["text"] for row in rows if row["section"] == "warnings"]
 
     def import_messages(self, queue: str, file: str | PathLike[str], vhost: str = "/") -> int:
         """Publish a file from `amqbroker ctl export_messages` to a queue, which must exist.

@@ -138,7 +138,7 @@ def plan_everything(api):
     ):
         api.do("POST", "plan", {"requests": [request]})
     for address in "apply", "apply/v":
-        api.do("POST", address, {"definitions": {}, "prune": ".", "dry_run": True})
+        api.do("POST", address, {"definitions": {"queues": []}, "prune": ".", "dry_run": True})
 
 
 def change_everything(api):

@@ -8,8 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.commands import large_json
-from amqbroker.commands.large_json import LoneSurrogateError, parse_json
+from amqbroker.commands.large_json import parse_json
 from amqbroker.server.loop import time_slices
+from amqbroker.text.json_reader import LoneSurrogateError
 
 NAMES = st.sampled_from(["", "a", "é", '"]}', "\\"])
 VALUES = st.recursive(

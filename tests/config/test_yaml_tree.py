@@ -37,13 +37,15 @@ def test_a_scalar_keeps_its_source_text() -> None:
     [
         ("a: 1\nb: [1\n", "f.yaml:3: invalid YAML: "),
         ("a: 1\nb:\t- x: {\n", "f.yaml:2: invalid YAML: "),
-        ("a: \x07\n", "f.yaml: invalid YAML: "),
+        ("a: \x07\n", "f.yaml:1: invalid YAML: "),
         ("a: 1\n---\nb: 2\n", "f.yaml:2: invalid YAML: "),
         ("a: 1\n\na: 2\n", "f.yaml:3: 'a' appears twice; first at f.yaml:1"),
         ("[a]: 1\n", "f.yaml:1: a key must be a string"),
         ("a: &a [*a]\n", "f.yaml:1: a value cannot contain itself"),
-        ("a: &a\n  <<: *a\n", "f.yaml:1: a value cannot contain itself"),
+        ("a: &a\n  <<: *a\n", "f.yaml:2: a value cannot contain itself"),
         ("a: {<<: [{b: 1}, 2]}\n", "f.yaml:1: << requires a mapping or a list of mappings"),
+        ("a: " + "[" * 100 + "]" * 100, "f.yaml:1: values are nested deeper than 100 levels"),
+        (f"a: &a {'x' * 20_000}\nb: [{'*a,' * 200}]", "f.yaml:2: aliases repeat over"),
     ],
 )
 def test_invalid_yaml_is_reported_with_its_line(text: str, problem: str) -> None:
@@ -74,7 +76,7 @@ def test_merge_keys_add_only_missing_entries() -> None:
     c, d = table.items["c"], table.items["d"]
     assert isinstance(c, Table)
     assert isinstance(d, Table)
-    values = {key: leaf.value for key, leaf in c.items.items() if isinstance(leaf, Leaf)}
-    assert values == {"x": 3, "y": 1, "z": 2}
+    values = {key: leaf.text for key, leaf in c.items.items() if isinstance(leaf, Leaf)}
+    assert values == {"x": "3", "y": "1", "z": "2"}
     assert c.key_locations == {"x": "f.yaml:5", "y": "f.yaml:1", "z": "f.yaml:2"}
     assert list(d.items) == ["x", "y"]

@@ -94,3 +94,21 @@ def test_a_test_can_read_the_problems_of_its_clients(running, ch):
     (problem,) = [each for each in running.problems() if each.name == "amq.direct"]
     assert (problem.kind, problem.count) == ("unroutable", 1)
     assert "'typo'" in running.report()
+
+
+@pytest.mark.parametrize("start", [broker, pytest.param(cluster, marks=pytest.mark.long)])
+def test_a_topology_file_can_be_applied(start, tmp_path):
+    file = tmp_path / "topology.yaml"
+    with start() as running:
+        file.write_text("queues: [{name: orders, type: quorum}]")
+        assert running.apply_definitions(file) == []
+        assert running.queues() == {"orders": 0}
+        file.write_text("vhosts: [{name: shop}]\nqueues: [{name: stock, vhost: shop}]")
+        running.apply_definitions(file)
+        assert running.queues("shop") == {"stock": 0}
+        file.write_text("queues: []")
+        running.apply_definitions(file, prune=".")
+        assert (running.queues(), running.queues("shop")) == ({}, {"stock": 0})
+        file.write_text("queues: [{name: }]")
+        with pytest.raises(ValueError, match=r"topology\.yaml: line 1"):
+            running.apply_definitions(file)

@@ -14,14 +14,19 @@ from amqbroker.api.api import Api
 from amqbroker.api.auth import access
 from amqbroker.api.forms import extract_file
 from amqbroker.api.http import (
+    ApiError,
     Item,
     Raw,
     Request,
     Response,
+    bad_request,
     encode_json,
     no_content,
     not_authorised,
 )
+from amqbroker.management.definitions.export import SECTIONS
+from amqbroker.management.definitions.files import document_steps
+from amqbroker.server.loop.time_slices import complete
 
 # nginx accepts only 4 KiB of response headers by default.
 WARNINGS_BYTES_MAX: Final = 3000
@@ -47,7 +52,7 @@ async def document_of(api: Api, rows: Iterator[Item]) -> Item:
 
 
 async def import_definitions(api: Api, request: Request) -> Response:
-    """Import definitions from a JSON body or an uploaded file.
+    """Import definitions from a JSON or YAML body, or from an uploaded file.
 
     The header `X-Import-Warnings` is a JSON list of what was skipped or will behave differently.
     """
@@ -57,12 +62,29 @@ async def import_definitions(api: Api, request: Request) -> Response:
     kind = request.headers.get("content-type", "")
     if kind.startswith("multipart/form-data"):
         request.body = extract_file(request.body, kind)
-    fields = await request.large_document()
-    result = await api.run("import_definitions", definitions=fields.data, vhost=vhost)
+    # As in RabbitMQ, an empty body imports nothing.
+    document = (
+        {}
+        if request.body in (b"", b"null") and not request.parsed_body
+        else await definitions_in(request)
+    )
+    if request.is_from_web_ui() and not any(map(document.get, SECTIONS)):
+        raise bad_request("This file has no definitions.")
+    result = await api.run("import_definitions", definitions=document, vhost=vhost)
     response = no_content()
     if warnings := result["notes"] + result["losses"]:
         response.headers["X-Import-Warnings"] = _warnings_header(warnings)
     return response
+
+
+async def definitions_in(request: Request) -> Item:
+    """Parse a JSON or YAML body in time slices, or raise 400."""
+    if request.parsed_body is not None:
+        return request.parsed_body.data
+    try:
+        return await complete(document_steps(request.body))
+    except ValueError as error:
+        raise ApiError(400, "not_json", str(error)) from None
 
 
 def _warnings_header(warnings: list[str]) -> str:

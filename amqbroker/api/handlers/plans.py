@@ -12,8 +12,10 @@ from urllib.parse import parse_qsl, unquote
 from anyio.lowlevel import checkpoint
 
 from amqbroker.api.api import Api
+from amqbroker.api.body_cost import check_cost
 from amqbroker.api.handlers import administration, cluster, definitions, links, queues, topology
 from amqbroker.api.http import WEB_UI, Item, JsonFields, Request, Response, bad_request
+from amqbroker.server.resources.monitor import free_memory_bytes
 
 REQUESTS_MAX: Final = 1000
 # The handlers that have a plan. They change nothing except through `Api.run`.
@@ -66,8 +68,12 @@ async def _record(recorder: Api, outer: Request, described: object) -> None:
     request = Request(method, outer.user, names, parameters)
     if outer.is_from_web_ui():
         request.headers = {"x-requested-with": WEB_UI}
-    request.parsed_body = JsonFields(fields.table("body"))
     route.check(recorder, request)
+    if route.handler is definitions.import_definitions and isinstance(fields.data.get("body"), str):
+        request.body = fields.text("body").encode("utf-8", "surrogateescape")
+        await check_cost(request.body, free_memory_bytes(recorder.runner.node), is_definitions=True)
+    else:
+        request.parsed_body = JsonFields(fields.table("body"))
     await route.handler(recorder, request)
 
 
@@ -75,14 +81,18 @@ async def apply_definitions(api: Api, request: Request) -> Response:
     """Make the broker or a virtual host match some definitions, and return the plan.
 
     Nothing changes if a part is impossible, or would destroy messages without `allow_message_loss`.
+    The body may also be the JSON or YAML file itself, with the options in the query.
     """
-    fields = await request.large_document()
+    body = await definitions.definitions_in(request)
+    if "definitions" not in body:
+        body = {**request.query, "definitions": body}
+    elif request.query:
+        raise bad_request("give the options in the body, or send only the definitions in it")
+    fields = JsonFields(body)
     # A misspelt `dry_run` must not be ignored.
     fields.allow_only("definitions", "prune", "dry_run", "allow_message_loss")
     if not isinstance(fields.data.get("definitions"), dict):
         raise bad_request("definitions must be an object")
-    if request.query:
-        raise bad_request("this request takes its options in the body")
     rows = await api.iter_rows(
         "apply_definitions",
         definitions=fields.table("definitions"),

@@ -75,17 +75,14 @@ _REQUEST: Final = record(
     "path",
     method=choice(("PUT", "POST", "DELETE")),
     path=text("The percent-encoded path below `/api/`, with any query."),
-    body=table(),
+    body={"description": "An object, or for an import the text of a JSON or YAML file."},
 )
 REQUESTS: Final = closed(
     record("requests", requests=list_of(closed(_REQUEST), "The requests, in their order."))
 )
-DEPLOYMENT: Final = closed(
-    record(
-        "definitions",
-        definitions=DEFINITIONS,
-        prune=text("Remove the unused objects that match this pattern and are not declared."),
-        dry_run=flag("Change nothing."),
-        allow_message_loss=flag("Also make the changes that drop or dead-letter messages."),
-    )
-)
+DEPLOYMENT_OPTIONS: Final = {
+    "prune": text("Remove the unused objects that match this pattern and are not declared."),
+    "dry_run": flag("Change nothing."),
+    "allow_message_loss": flag("Also make the changes that drop or dead-letter messages."),
+}
+DEPLOYMENT: Final = closed(record("definitions", definitions=DEFINITIONS, **DEPLOYMENT_OPTIONS))

@@ -1,11 +1,9 @@
-"""`ctl` commands that export and import definitions in RabbitMQ's JSON format."""
+"""`ctl` commands that export and import definitions in RabbitMQ's format."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -55,20 +53,25 @@ def _parse_version(
 @optional_vhost("Export only this virtual host's policies, parameters and topology.")
 @click.argument("file", default=STDIO)
 def export_definitions(version: Version | None, vhost: str, file: str) -> None:
-    """Export definitions as RabbitMQ-compatible JSON.
+    """Export definitions in RabbitMQ's format, as JSON or YAML.
 
     Writes users, virtual hosts, permissions, policies, queues, exchanges and bindings to FILE, or
     to standard output if FILE is - or omitted. The file contains password hashes, so it is made
     readable only by its owner.
 
-    Settings that RabbitMQ would reject are reported on standard error.
+    A FILE whose name ends in .yaml or .yml gets YAML, and any other gets JSON.
     """
     document = exported_definitions(vhost)
-    if version is None:
-        _warn_about_rejected_settings(document)
-    else:
+    if version is not None:
         document = _adapt_to_rabbitmq(document, version)
-    text = json_document(document) + "\n"
+    if file.lower().endswith((".yaml", ".yml")):
+        from amqbroker.management.definitions.yaml_files import to_yaml
+
+        text = to_yaml(document)
+        if version is not None:
+            print_warnings(["RabbitMQ reads only JSON: for it, export to a .json file"])
+    else:
+        text = json_document(document) + "\n"
     if file == STDIO:
         click.echo(text, nl=False)
         return
@@ -78,15 +81,6 @@ def export_definitions(version: Version | None, vhost: str, file: str) -> None:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
     counts = {name: len(items) for name, items in document.items() if isinstance(items, list)}
     print_info(f"{file}: {_format_counts(counts) or 'nothing'}")
-
-
-def _warn_about_rejected_settings(document: Response) -> None:
-    from amqbroker.management.definitions.rollback import Rollback
-
-    rejected = Rollback(document, (3, 13)).omissions
-    if rejected:
-        lines = [f"RabbitMQ 3.13 would reject {text}" for text in rejected]
-        print_warnings([*lines, "use --for-rabbitmq VERSION to omit such settings"])
 
 
 def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
@@ -118,9 +112,9 @@ def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
 def import_definitions(vhost: str, strict: bool, file: str) -> None:
     """Import definitions from RabbitMQ or amqbroker.
 
-    Reads FILE, or standard input if FILE is - or omitted. The whole file is validated first: if it
-    has an error, nothing changes and the exit code is 65. Existing queues and exchanges are left
-    unchanged.
+    Reads JSON or YAML from FILE, or from standard input if FILE is - or omitted. The whole file is
+    validated first: if it has an error, nothing changes and the exit code is 65. Existing queues
+    and exchanges are left unchanged.
 
     Unsupported settings are reported on standard error. The last lines list the queues where this
     changes which messages are kept or refused.
@@ -150,18 +144,15 @@ def _format_counts(counts: dict[str, int]) -> str:
     return format_counts(counts)
 
 
-def read_definitions(
-    file: str, parse: Callable[[bytes], Response] | None = None
-) -> dict[str, object]:
+def read_definitions(file: str) -> dict[str, object]:
     """Read definitions from a file or from standard input, or exit."""
-    from amqbroker.management.definitions.export import read_document
+    from amqbroker.management.definitions.files import read_document
 
     try:
         if file == STDIO:
-            content = standard_input("specify a FILE").buffer.read()
-        else:
-            content = Path(file).read_bytes()
-        return (parse or read_document)(content)
+            return read_document(standard_input("specify a FILE").buffer)
+        with open(file, "rb") as stream:
+            return read_document(stream)
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
     except ValueError as error:

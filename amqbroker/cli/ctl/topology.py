@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import click
 
@@ -17,9 +16,6 @@ from amqbroker.console.client import EXIT_UNAVAILABLE, request, request_rows
 from amqbroker.console.exits import fail
 from amqbroker.console.output import print_info
 from amqbroker.console.plans import request_plan
-
-if TYPE_CHECKING:
-    from amqbroker.config.tree import Tree
 
 # The exit code of a dry run that finds differences.
 EXIT_DRIFT: Final = 2
@@ -59,7 +55,7 @@ def apply_definitions(
     apply = partial(
         request_plan,
         "apply_definitions",
-        definitions=read_definitions(file, partial(_parse, file)),
+        definitions=read_definitions(file),
         vhost=vhost,
         prune=prune or "",
         allow_message_loss=allow_message_loss,
@@ -70,35 +66,6 @@ def apply_definitions(
     print_plan(plan, is_dry_run=dry_run)
     if dry_run and plan["changes"]:
         raise click.exceptions.Exit(EXIT_DRIFT)
-
-
-def _parse(file: str, content: bytes) -> dict[str, object]:
-    """Parse JSON or YAML. Raises ValueError."""
-    from amqbroker.config.tree import Problem
-    from amqbroker.config.yaml_tree import from_yaml, yaml_text
-    from amqbroker.management.definitions.export import read_document
-
-    suffix = Path(file).suffix
-    if suffix == ".json" or (content.lstrip()[:1] == b"{" and suffix not in (".yaml", ".yml")):
-        return read_document(content)
-    problems: list[Problem] = []
-    tree = from_yaml(yaml_text(content), "line", problems)
-    if problems:
-        raise ValueError("; ".join(str(each).replace(":", " ", 1) for each in problems))
-    if not isinstance(document := tree and _plain(tree), dict):
-        raise ValueError("definitions must be a mapping with lists such as queues")
-    return document
-
-
-def _plain(tree: Tree) -> object:
-    from amqbroker.config.tree import Sequence, Table
-
-    if isinstance(tree, Table):
-        return {key: _plain(item) for key, item in tree.items.items()}
-    if isinstance(tree, Sequence):
-        return [_plain(item) for item in tree.items]
-    # JSON has no dates.
-    return tree.value if isinstance(tree.value, str | int | float | None) else tree.text
 
 
 @ctl_command()

@@ -35,6 +35,7 @@ from amqbroker.management.definitions.export import (
     NATIVE_HASH_FIELD,
     PAUSED_FIELD,
 )
+from amqbroker.management.definitions.fields import OTHER_KEYS
 from amqbroker.management.definitions.losses import RETENTION_OPTIONS
 from amqbroker.management.definitions.plan import NO_QUEUE_TYPE, ImportPlan
 from amqbroker.management.definitions.policy_targets import (
@@ -102,11 +103,13 @@ class AccessChecker:
             if key in _VHOST_METADATA:
                 reader.item.setdefault(key, value)
             else:
-                plan.add_note(reader, f"metadata.{key} is unknown; skipped")
+                plan.add_unknown(reader, f"metadata.{key} is unknown", "; skipped")
         description, tags = reader.text("description", ""), reader.string_list("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
         if kind not in (*ALL_TYPES, NO_QUEUE_TYPE):
-            plan.add_note(reader, f"default queue type '{kind}' is not supported; using classic")
+            plan.add_unknown(
+                reader, f"default queue type '{kind}' is not supported", "; using classic"
+            )
             kind = CLASSIC
         limits = reader.pairs("limits")
         _run_validator(reader, "description", vhosts.check_description, description)
@@ -258,6 +261,7 @@ class AccessChecker:
         if component == OPERATOR_POLICY:
             inner = EntryReader(reader.item.get("value"), f"{reader.path}.value", plan.problems)
             if inner.is_table:
+                plan.check_keys(inner, OTHER_KEYS["policies"], ("name", "vhost"))
                 inner.item["name"] = name
                 self._check_any_policy(inner, reader, vhost, True)
         elif component == parameters.VHOST_LIMITS:
@@ -289,7 +293,9 @@ class AccessChecker:
             setter = partial(parameters.import_parameter, paused=paused, author=author)
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
-            plan.add_note(reader, f"component '{component}' is unknown; '{name}' is skipped")
+            plan.add_unknown(
+                reader, f"component '{component}' is unknown", f"; '{name}' is skipped"
+            )
 
     def check_global_parameter(self, reader: EntryReader) -> None:
         """Validate a global parameter and plan its import."""

@@ -22,68 +22,23 @@ from typing import Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
 from amqbroker.management.definitions.access import AccessChecker
-from amqbroker.management.definitions.export import (
-    AUTHOR_FIELD,
-    EARLIER_ARGUMENTS_FIELD,
-    NATIVE_HASH_FIELD,
-    PAUSED_FIELD,
-    PRIORITIES_FIELD,
-    PRODUCT,
-    SECTIONS,
+from amqbroker.management.definitions.export import PRODUCT, SECTIONS
+from amqbroker.management.definitions.fields import (
+    ANCHORS_PREFIX,
+    FOREIGN_FIELDS,
+    FOREIGN_KEYS,
+    IDENTITY_KEYS,
+    IGNORED_FIELDS,
+    OTHER_KEYS,
 )
-from amqbroker.management.definitions.plan import ImportPlan
+from amqbroker.management.definitions.plan import HINTS_MAX, ImportPlan
 from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.management.definitions.scope import VhostScope
 from amqbroker.management.definitions.topology import TopologyChecker
 from amqbroker.management.errors import ManagementError
 from amqbroker.rabbitmq_versions import HAS_QUORUM_PRIORITIES, NEWEST_VERSION, parse_version
-from amqbroker.releases import PROTECTION_FIELD
 from amqbroker.text.spelling import did_you_mean
 
-_OWN_QUEUE_FIELDS: Final = (EARLIER_ARGUMENTS_FIELD, PRIORITIES_FIELD)
-IGNORED_FIELDS: Final = (
-    "rabbit_version",
-    "rabbitmq_version",
-    "product_name",
-    "product_version",
-    "rabbitmq_definition_format",
-    "original_vhost_name",
-    "original_cluster_name",
-    "explanation",
-    "metadata",
-)
-# The keys that identify an entry, by section. OTHER_KEYS lists the other valid keys.
-IDENTITY_KEYS: Final[dict[str, tuple[str, ...]]] = {
-    "vhosts": ("name",),
-    "users": ("name",),
-    "permissions": ("user", "vhost"),
-    "topic_permissions": ("user", "vhost", "exchange"),
-    "parameters": ("vhost", "component", "name"),
-    "global_parameters": ("name",),
-    "policies": ("vhost", "name"),
-    "exchanges": ("vhost", "name"),
-    "queues": ("vhost", "name"),
-    "bindings": ("vhost", "source", "destination", "destination_type", "routing_key", "arguments"),
-}
-OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
-    "vhosts": ("description", "tags", "default_queue_type", "limits", "metadata", PROTECTION_FIELD),
-    "users": (
-        "password",
-        "password_hash",
-        "hashing_algorithm",
-        "tags",
-        "limits",
-        NATIVE_HASH_FIELD,
-    ),
-    "permissions": ("configure", "write", "read"),
-    "topic_permissions": ("write", "read"),
-    "parameters": ("value", AUTHOR_FIELD, PAUSED_FIELD),
-    "global_parameters": ("value",),
-    "policies": ("pattern", "apply-to", "priority", "definition"),
-    "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),
-    "queues": ("type", "durable", "auto_delete", "arguments", *_OWN_QUEUE_FIELDS),
-    "bindings": (),
-}
 # Sections whose entries never overwrite an existing object or an earlier entry for that object.
 FIRST_WINS_SECTIONS: Final = ("exchanges", "queues", "bindings")
 
@@ -148,9 +103,10 @@ class DefinitionsImport:
         found = parse_version(version) or NEWEST_VERSION
         self.plan.rabbitmq_version = found if version and not is_own else None
         self.plan.predates_priorities = is_own or not HAS_QUORUM_PRIORITIES.has(found)
-        for name in document:
-            if name not in SECTIONS and name not in IGNORED_FIELDS:
-                self.notes.append(f"{name}: unknown section; skipped")
+        self.plan.is_foreign_export = not is_own and (
+            bool(version) or "lavinmq_version" in document
+        )
+        self._check_sections(document)
         scope = self._scope
         if scope is not None:
             yield from scope.survey(document)
@@ -179,16 +135,25 @@ class DefinitionsImport:
         """Return the virtual hosts that the checked document declares or changes."""
         return list(self.plan.vhosts)
 
-    def _note_unknown_keys(self, section: str, reader: EntryReader) -> None:
-        """Report unknown keys. A deployment would remove the setting of a misspelt one."""
-        known = IDENTITY_KEYS[section] + OTHER_KEYS[section]
-        for key in reader.item:
-            if key in known:
+    def _check_sections(self, document: Item) -> None:
+        """Report unknown sections. A deployment would prune the objects that they describe."""
+        plan = self.plan
+        known = (*SECTIONS, *IGNORED_FIELDS, *(FOREIGN_FIELDS if plan.is_foreign_export else ()))
+        for name, value in document.items():
+            is_lavinmqs = plan.is_foreign_export and name == "mqtt_permissions"
+            if name in known or name.startswith(ANCHORS_PREFIX) or (is_lavinmqs and not value):
                 continue
-            if self.plan.is_deployment and (hint := did_you_mean(key, set(known) - {*reader.item})):
-                reader.add_error("", f"{key} is unknown{hint}")
+            if plan.is_deployment and not is_lavinmqs:
+                hint = did_you_mean(name[:64], SECTIONS) if len(self.problems) < HINTS_MAX else ""
+                self.problems.append(f"{name}: unknown section{hint}")
             else:
-                self.plan.add_note(reader, f"{key} is unknown; skipped")
+                self.notes.append(f"{name}: unknown section; skipped")
+        if plan.is_deployment and document.keys().isdisjoint(SECTIONS):
+            self.problems.append(f"there are no definitions: expected any of {', '.join(SECTIONS)}")
+
+    def _note_unknown_keys(self, section: str, reader: EntryReader) -> None:
+        known = IDENTITY_KEYS[section] + OTHER_KEYS[section]
+        self.plan.check_keys(reader, known, FOREIGN_KEYS.get(section, ()))
 
     def _should_skip_duplicate(self, section: str, reader: EntryReader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""

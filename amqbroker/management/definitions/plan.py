@@ -13,10 +13,13 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.definitions.losses import RetentionWarnings
 from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.rabbitmq_versions import Version
+from amqbroker.text.spelling import did_you_mean
 
 # The reserved name prefix. Clients cannot declare such names, and RabbitMQ does not import them.
 RESERVED_NAME_PREFIX: Final = "amq."
 NO_QUEUE_TYPE: Final = "undefined"
+# Suggestions are slow, and further errors are only counted.
+HINTS_MAX: Final = 100
 
 # A function that applies one change of an import and returns the journal position to wait for.
 Step = Callable[[], int]
@@ -33,6 +36,7 @@ class ImportPlan:
         # The RabbitMQ that exported the document. Some settings mean something else there.
         self.rabbitmq_version: Version | None = None
         self.is_own_export = False
+        self.is_foreign_export = False
         self.predates_priorities = False  # If set, a quorum queue has them only if it says so.
         # Whether new and changed shovels and federation upstreams are stored paused.
         self.pauses_links = False
@@ -72,6 +76,24 @@ class ImportPlan:
             reader.add_error("", text)
         else:
             self.add_note(reader, before + text + after)
+
+    def add_unknown(self, reader: EntryReader, text: str, after: str = "") -> None:
+        """Record a defect, unless it may be a feature of the broker that exported the document."""
+        if self.is_foreign_export:
+            self.add_note(reader, text + after)
+        else:
+            self.add_defect(reader, text, after=after)
+
+    def check_keys(
+        self, reader: EntryReader, known: tuple[str, ...], ignored: tuple[str, ...] = ()
+    ) -> None:
+        """Report unknown keys. A deployment would remove the settings that they stand for."""
+        for key in reader.item:
+            if key not in known and key not in ignored:
+                unused = (name for name in known if name not in reader.item)
+                is_hinted = self.is_deployment and len(self.problems) < HINTS_MAX
+                hint = did_you_mean(key[:64], unused) if is_hinted else ""
+                self.add_defect(reader, f"{key} is unknown{hint}", after="; skipped")
 
     def add_note(self, reader: EntryReader, text: str) -> None:
         """Record a note about an unsupported or ignored part of an entry."""

@@ -150,8 +150,9 @@ class EntryReader:
         """Read an argument table: a JSON object whose values are valid AMQP field values.
 
         As in RabbitMQ, `[]` is accepted, because some languages serialize an empty map that way.
+        LavinMQ exports null for a binding without arguments.
         """
-        value = {} if self.item.get(key) == [] else self.table(key, {})
+        value = {} if self.item.get(key) in ([], None) else self.table(key, {})
         if problem := arguments_error(value, f"{self.path}.{key}"):
             self.problems.append(problem)
             return {}

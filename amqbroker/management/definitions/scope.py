@@ -17,6 +17,15 @@ from amqbroker.management.definitions.plan import ImportPlan
 from amqbroker.management.definitions.reader import EntryReader, Item
 
 
+def describes_broker(document: Item) -> bool:
+    """Return whether a document can do without a target, because it names its virtual hosts."""
+    lists = [x for x in map(document.get, VHOST_SECTIONS) if isinstance(x, list)]
+    names = [isinstance(entry, dict) and "vhost" in entry for each in lists for entry in each]
+    return all(names) and bool(
+        names or not lists or document.get("vhosts") or document.get("users")
+    )
+
+
 @final
 class VhostScope:
     """Selects the entries of a document that belong to the target."""

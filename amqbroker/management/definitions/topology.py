@@ -72,9 +72,11 @@ class TopologyChecker:
     def check_exchange(self, reader: EntryReader) -> None:
         """Validate an exchange and plan its import."""
         plan = self._plan
+        if reader.item.get("type") == "x-delayed-exchange":  # LavinMQ exports this name.
+            reader.item["type"] = "x-delayed-message"
         vhost, name, kind = (
             plan.vhost_of(reader),
-            reader.object_name("name", ""),
+            self._exchange_name(reader, "name"),
             reader.text("type"),
         )
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
@@ -112,6 +114,12 @@ class TopologyChecker:
             for difference in retention_differences(_properties(existing), _properties(exchange)):
                 plan.losses.add(resource, difference)
 
+    def _exchange_name(self, reader: EntryReader, key: str) -> str:
+        """Read an exchange's name. In an import, no name means the default exchange."""
+        if self._plan.is_deployment and reader.item.get(key) is None:
+            reader.add_error(key, "is missing")
+        return reader.object_name(key, "")
+
     def _note_conflict(self, reader: EntryReader, resource: str, old: Table, new: Table) -> None:
         if not self._plan.is_deployment:
             text = f"{resource} already exists with different settings; left unchanged"
@@ -137,20 +145,14 @@ class TopologyChecker:
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
         arguments = reader.field_table("arguments")
         planned = plan.vhost(vhost)
-        # RabbitMQ exports this name for the queues of a virtual host without a default type.
-        if arguments.get("x-queue-type") == NO_QUEUE_TYPE:
-            del arguments["x-queue-type"]
-            reader.item["type"] = reader.item.get("type", CLASSIC)
-        if reader.item.get("type") == NO_QUEUE_TYPE:
-            reader.item["type"] = CLASSIC
-        stated = reader.item.get("type")
-        if stated not in (None, CLASSIC, arguments.get("x-queue-type", stated)):
-            plan.add_note(reader, "type differs from the argument x-queue-type, which is used")
-        if "type" in reader.item and "x-queue-type" not in arguments:
-            if reader.text("type") != CLASSIC:
-                arguments["x-queue-type"] = reader.text("type")
-        elif planned is not None:
-            add_queue_type(planned, arguments, durable, False, auto_delete)
+        found = self._broker.vhosts.get(vhost)
+        existing = None if found is None else found.queues.get(name)
+        if not self._read_type(reader, arguments):
+            if plan.is_deployment and existing is not None:
+                if existing.type.name != CLASSIC:
+                    arguments["x-queue-type"] = existing.type.name
+            elif planned is not None:
+                add_queue_type(planned, arguments, durable, False, auto_delete)
         drop_max_priority(arguments)
         resource = queue_resource(name, vhost)
         if self._skip_if_reserved(reader, QUEUE, vhost, name):
@@ -162,14 +164,13 @@ class TopologyChecker:
             plan.add_defect(reader, text, after=f"; {SKIPPED_WITH_BINDINGS}")
             plan.losses.add(resource, f"skipped because its type '{kind}' is unsupported")
             return
-        self._check_arguments(reader, resource, durable, auto_delete, arguments)
+        stored = {} if existing is None else existing.arguments
+        self._check_arguments(reader, resource, durable, auto_delete, arguments, stored)
         earlier = self._earlier_arguments(reader)
         uses_plugin = plan.rabbitmq_version and arguments.get("x-message-deduplication") is True
         if uses_plugin and not _holds_ids_until_finished(planned, name, arguments):
             plan.losses.add(resource, deduplication_warning(arguments))
         plan.queues[(vhost, name)] = kind
-        found = self._broker.vhosts.get(vhost)
-        existing = None if found is None else found.queues.get(name)
         flags: Table = {"durable": durable, "auto_delete": auto_delete}
         plan.add_entry(reader, **flags, type=kind, arguments=arguments)
         if existing is None:
@@ -194,6 +195,24 @@ class TopologyChecker:
             ):
                 plan.losses.add(resource, difference)
 
+    def _read_type(self, reader: EntryReader, arguments: Table) -> bool:
+        """Put the queue's type into its arguments. Return whether the entry states a type."""
+        # RabbitMQ exports this name for the queues of a virtual host without a default type.
+        if arguments.get("x-queue-type") == NO_QUEUE_TYPE:
+            del arguments["x-queue-type"]
+            reader.item["type"] = reader.item.get("type", CLASSIC)
+        if reader.item.get("type") == NO_QUEUE_TYPE:
+            reader.item["type"] = CLASSIC
+        stated = reader.item.get("type")
+        if stated not in (None, CLASSIC, arguments.get("x-queue-type", stated)):
+            self._plan.add_unknown(
+                reader, "type differs from the argument x-queue-type", ", which is used"
+            )
+        is_stated_once = "type" in reader.item and "x-queue-type" not in arguments
+        if is_stated_once and (kind := reader.text("type")) != CLASSIC:
+            arguments["x-queue-type"] = kind
+        return "type" in reader.item or "x-queue-type" in arguments
+
     def _earlier_arguments(self, reader: EntryReader) -> list[Table]:
         """Read the argument tables that the queue had before `change_queue` was used.
 
@@ -209,7 +228,13 @@ class TopologyChecker:
         return earlier
 
     def _check_arguments(
-        self, reader: EntryReader, resource: str, durable: bool, auto_delete: bool, arguments: Table
+        self,
+        reader: EntryReader,
+        resource: str,
+        durable: bool,
+        auto_delete: bool,
+        arguments: Table,
+        stored: Table,
     ) -> None:
         kind = type_of(arguments)
         accepted = kind.arguments
@@ -222,7 +247,9 @@ class TopologyChecker:
             elif key.startswith("x-") and key not in (PARTITION_OF_ARGUMENT, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 text = f"argument {key} of {resource} is stored but has no effect{hint}"
-                self._plan.add_note(reader, text)
+                # A deployment would remove the argument that was meant.
+                is_misspelt = hint and not self._plan.is_own_export and key not in stored
+                (self._plan.add_unknown if is_misspelt else self._plan.add_note)(reader, text)
                 if key.removeprefix("x-") in RETENTION_OPTIONS:
                     self._plan.losses.add(resource, f"{key} has no effect")
         try:
@@ -238,7 +265,7 @@ class TopologyChecker:
     def check_binding(self, reader: EntryReader) -> None:
         """Validate a binding and plan its import."""
         plan = self._plan
-        vhost, source = plan.vhost_of(reader), reader.object_name("source", "")
+        vhost, source = plan.vhost_of(reader), self._exchange_name(reader, "source")
         name, key = reader.object_name("destination"), reader.amqp_name("routing_key", "")
         kind = {"queue": QUEUE, "exchange": EXCHANGE}.get(reader.text("destination_type"))
         arguments = reader.field_table("arguments")

@@ -18,16 +18,15 @@ from amqbroker.exchanges.base import freeze
 from amqbroker.management.definitions.export import (
     PAUSED_FIELD,
     PRODUCT,
-    SECTIONS,
     export_vhost_items,
 )
-from amqbroker.management.definitions.importer import IGNORED_FIELDS, DefinitionsImport
+from amqbroker.management.definitions.fields import IGNORED_FIELDS
+from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.management.errors import ACCESS_REFUSED, ManagementError, invalid_request_error
 from amqbroker.management.parameters import COMPONENTS, VHOST_LIMITS, link_author
 from amqbroker.management.plans.plan import Identity, Item, Step, identity_of
 from amqbroker.queues.rules.policies import Policy
-from amqbroker.text.spelling import did_you_mean
 
 TOPOLOGY: Final = ("exchanges", "queues", "bindings")
 # An ordinary user must not even learn whether these match the broker's.
@@ -83,10 +82,6 @@ class Deployment:
             return
         yield from importer.check()
         self.problems, self.notes = importer.problems, importer.notes + importer.losses
-        for key in document:
-            # Pruning would remove the objects of a misspelt section.
-            if key not in (*SECTIONS, *IGNORED_FIELDS) and (hint := did_you_mean(key, SECTIONS)):
-                self.problems.append(f"{key}: unknown section{hint}")
         if self.problems:
             return
         for name, planned in plan.vhosts.items():

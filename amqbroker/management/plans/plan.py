@@ -18,7 +18,7 @@ from amqbroker.management.definitions.export import (
     export_items,
     export_vhost_items,
 )
-from amqbroker.management.definitions.importer import IDENTITY_KEYS
+from amqbroker.management.definitions.fields import IDENTITY_KEYS
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.plans.draft import Draft

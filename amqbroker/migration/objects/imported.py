@@ -18,7 +18,7 @@ from hashlib import sha256
 from typing import Final, final
 
 from amqbroker.management.definitions.export import AUTHOR_FIELD, PAUSED_FIELD
-from amqbroker.management.definitions.importer import IDENTITY_KEYS
+from amqbroker.management.definitions.fields import IDENTITY_KEYS
 from amqbroker.management.definitions.policy_targets import (
     OPERATOR_POLICY,
     policy_of,

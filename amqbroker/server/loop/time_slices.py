@@ -11,7 +11,7 @@ The pure layers have no clock, and use runtime/scheduler.py instead.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Generator, Iterable, Iterator
 from contextlib import nullcontext
 from time import monotonic
 from typing import Final, final
@@ -72,6 +72,16 @@ async def collect[T](items: Iterable[T | None], lock: asyncio.Lock | None = None
             else:
                 return found
             await asyncio.sleep(0)
+
+
+async def complete[T](steps: Generator[None, None, T]) -> T:
+    """Return the result of a generator, and let the event loop run between time slices."""
+
+    def with_result() -> Iterator[tuple[T] | None]:
+        result = yield from steps
+        yield (result,)
+
+    return (await collect(with_result()))[0][0]
 
 
 def chunks_of[T](items: list[T], size: int = CHUNK_SIZE) -> Iterator[list[T]]:

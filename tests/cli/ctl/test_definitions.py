@@ -55,16 +55,31 @@ def test_unsupported_entries_are_reported_on_stderr(running: Broker) -> None:
     assert strict.stderr == result.stderr.splitlines(keepends=True)[-1]
 
 
-def test_export_reports_or_omits_settings_that_rabbitmq_rejects(running: Broker) -> None:
+def test_only_an_export_for_rabbitmq_omits_and_reports_what_that_rejects(running: Broker) -> None:
     invoke(running, "set_user_limits", "guest", '{"max-publish-rate": 500, "max-channels": 9}')
     complete = invoke(running, "export_definitions")
     assert "max-publish-rate" in complete.stdout
-    assert "RabbitMQ 3.13 would reject max-publish-rate of user 'guest'" in complete.stderr
+    assert complete.stderr == ""
     adapted = invoke(running, "export_definitions", "--for-rabbitmq", "4.2.5")
     assert json.loads(adapted.stdout)["users"][0]["limits"] == {"max-channels": 9}
     assert "omitted max-publish-rate of user 'guest'" in adapted.stderr
     for version in ("4", "3.8", "new"):
         assert invoke(running, "export_definitions", "--for-rabbitmq", version).exit_code == 64
+
+
+def test_a_yaml_export_is_the_same_document(running: Broker, tmp_path: Path) -> None:
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        connection.channel().queue_declare("1.10", arguments={"country": "NO", "branch": "010"})
+        connection.channel().queue_bind("1.10", "amq.topic", "#")
+    file = tmp_path / "definitions.yml"
+    invoke(running, "export_definitions", str(file))
+    assert "  routing_key: '#'\n" in file.read_text()
+    exported = invoke(running, "export_definitions").stdout
+    with broker(definitions={"file": file}) as other:
+        assert invoke(other, "export_definitions").stdout == exported
+    with broker() as other:
+        assert invoke(other, "import_definitions", str(file)).exit_code == 0
+        assert invoke(other, "export_definitions").stdout == exported
 
 
 def test_a_utf_16_file_from_powershell_is_imported(running: Broker, tmp_path: Path) -> None:

@@ -117,7 +117,7 @@ def test_a_queue_is_changed_in_place(site):
     (row,) = site.do("list_queues", columns=["type", "messages", "arguments"])
     arguments = {"x-max-length": 3, "x-queue-type": "quorum"}
     assert row == {"type": "quorum", "messages": 3, "arguments": arguments}
-    site.apply({"queues": [queue("q")]})
+    site.apply({"queues": [queue("q") | {"type": "classic"}]})
     assert site.apply({"queues": [queue("q", queue_type="classic")]})["changes"] == []
 
 
@@ -151,13 +151,11 @@ def test_a_refusal_precedes_every_change(site, change, text):
     assert site.snapshot() == before
 
 
-def test_comments_and_what_an_import_has_stored_are_accepted(site):
+def test_what_an_import_has_stored_is_accepted(site):
     policies = [policy("p", 5) | {"vhost": "/", "definition": {"max-lenght": 5}}]
     links = [{"vhost": "/", "component": "shovel", "name": "s", "value": {}}]
     site.run("import_definitions", definitions={"policies": policies, "parameters": links})
     assert site.apply(site.http("GET", "definitions")[1], "")["changes"] == []
-    commented = binding("amq.topic", "q") | {"description": "orders"}
-    assert len(site.apply({"queues": [queue("q")], "bindings": [commented]})["changes"]) == 2
 
 
 def test_a_user_keeps_a_password_that_the_file_omits(site):
@@ -183,7 +181,7 @@ def test_replacing_policies_never_exposes_a_queue_to_a_lower_one(site):
     site.apply({"policies": [policy("old-small", 1), policy("old-big", 100, 5)]})
     site.fill("q", 10)
     site.apply({"policies": [policy("small", 1, 6), policy("big", 100, 7)]}, prune="^old")
-    site.apply({}, prune="small|big")
+    site.apply({"queues": []}, prune="small|big")
     assert (site.counts(), site.do("list_policies")) == ({"q": 10}, [])
 
 
@@ -247,7 +245,7 @@ def test_the_source_of_a_queue_in_use_keeps_its_alternate_exchange(site):
     source = {"name": "x", "type": "topic", "arguments": {"alternate-exchange": "ae"}}
     site.apply(TOPOLOGY | {"exchanges": [source, {"name": "ae", "type": "fanout"}]})
     site.fill("q", 1)
-    assert set(spared(site.apply({}, prune="."))) == {"q", "x", "ae", "p"}
+    assert set(spared(site.apply({"queues": []}, prune="."))) == {"q", "x", "ae", "p"}
 
 
 def test_a_missing_virtual_host_is_named_once(site):
@@ -275,17 +273,17 @@ def test_partitions_and_delayed_messages_are_pruned_only_with_an_idle_exchange(s
     channel.basic_publish("later", "", b"m", pika.BasicProperties(headers={"x-delay": 3_600_000}))
     assert site.apply({"exchanges": [parts]}, prune=".")["changes"] == []
     channel.basic_publish("parts", "key", b"m")
-    assert set(spared(site.apply({}, prune="."))) == {"q", "later", "parts"}
+    assert set(spared(site.apply({"queues": []}, prune="."))) == {"q", "later", "parts"}
     for number in range(2):
         channel.queue_purge(f"parts-{number}")
-    site.apply({}, prune=".")
+    site.apply({"queues": []}, prune=".")
     assert site.counts() == {"q": 0}
 
 
 def test_a_queue_that_fills_after_the_plan_is_spared(site, monkeypatch):
     site.apply(TOPOLOGY)
     before_running(monkeypatch, site, publishing("q"))
-    plan = site.apply({}, prune=".")
+    plan = site.apply({"queues": []}, prune=".")
     assert (summary(plan), set(spared(plan))) == (["-policies:p"], {"q", "x"})
     assert site.counts() == {"q": 1}
 
@@ -338,4 +336,4 @@ def test_a_queue_on_a_stopped_node_is_neither_limited_nor_pruned(cluster):
     cluster.running.stop(1)
     with pytest.raises(ManagementError, match="unknown number"):
         cluster.apply({"queues": [queue("q", max_length=100)]})
-    assert "did not answer" in spared(cluster.apply({}, prune="^q"))["q"]
+    assert "did not answer" in spared(cluster.apply({"queues": []}, prune="^q"))["q"]

@@ -81,8 +81,9 @@ async function requestText(method, path, options = {}) {
   throw error;
 }
 
+// A string, such as the text of a file, is sent as it is.
 export async function request(method, path, json, options = {}) {
-  const body = json === undefined ? undefined : stringify(json);
+  const body = json === undefined || typeof json === "string" ? json : stringify(json);
   const text = await requestText(method, path, { body, ...options });
   return text ? parse(text) : null;
 }

@@ -7,7 +7,7 @@ import { perform } from "../components/toasts.js";
 import { getVerbatim } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { download } from "../lib/download.js";
-import { isObject, parseInput, stringify } from "../lib/json.js";
+import { stringify } from "../lib/json.js";
 import { scoped, selectedVhost } from "../lib/router.js";
 
 async function exportDefinitions() {
@@ -17,24 +17,31 @@ async function exportDefinitions() {
 
 const scope = () => (selectedVhost() ? `the virtual host "${selectedVhost()}"` : "the whole broker");
 
+async function textOf(file) {
+  const bytes = await file.arrayBuffer();
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
+  } catch {
+    throw new Error("This file is not UTF-8 text. Save it as UTF-8.");
+  }
+}
+
 const importDialog = () => ({
   title: "Import definitions",
-  text: `Import into ${scope()}. You will see the changes before they are made.`,
+  text: `Import a JSON or YAML file into ${scope()}. You will see the changes before they are made.`,
   label: "Import",
   fields: [
     {
       name: "file",
       label: "Definitions file",
       type: "file",
-      accept: ".json,application/json",
+      accept: ".json,.yaml,.yml,application/json,application/yaml",
       required: true,
       errors: /./,
     },
   ],
   async submit(_values, form) {
-    const body = parseInput(await form.elements.file.files[0].text());
-    const hasEntries = isObject(body) && Object.values(body).some((section) => Array.isArray(section) && section.length);
-    if (!hasEntries) throw new Error("This file has no definitions.");
+    const body = await textOf(form.elements.file.files[0]);
     await change(form, "POST", scoped("definitions"), body, { listsChanges: true });
     return "Definitions imported.";
   },
@@ -46,7 +53,7 @@ const panel = (title, text, action) =>
 export const definitions = async () => ({
   title: "Definitions",
   description:
-    "Users, virtual hosts, permissions, policies, exchanges, queues and bindings, in RabbitMQ's JSON format.",
+    "Users, virtual hosts, permissions, policies, exchanges, queues and bindings, in RabbitMQ's format.",
   body: h(
     "div",
     { class: "columns" },
