@@ -355,10 +355,11 @@ def _encode_message(fields: dict[str, object], queue: str) -> tuple[bytes, bytes
     if encoding not in ("string", "base64"):
         raise ValueError('\'payload_encoding\' must be "string" or "base64"')
     body = payload.encode() if encoding == "string" else _from_base64(payload, "payload")
-    if fields.get("payload_bytes", len(body)) != len(body):
+    size = fields.get("payload_bytes", len(body))
+    if size != len(body) and size != str(len(body)):
         raise ValueError(
             f"the body is truncated or was edited: it has {len(body):,} bytes, but 'payload_bytes' "
-            f"is {str(fields['payload_bytes'])[:64]}. Save whole bodies with `export_messages`, or "
+            f"is {str(size)[:64]}. Save whole bodies with `export_messages`, or "
             "correct that field after an edit"
         )
     address = _short_string(fields.get("exchange", ""), "exchange")
@@ -511,6 +512,9 @@ def _pack(layout: str, value: object, name: str) -> bytes:
     try:
         if isinstance(value, str) and layout in (">f", ">d"):
             return struct.pack(layout, float(value))
+        if isinstance(value, float) and layout not in (">f", ">d") and abs(value) <= EXACT_MAX:
+            # Tools such as pandas write 2 as 2.0.
+            return struct.pack(layout, int(value) if value.is_integer() else value)
         if not isinstance(value, bool):
             return struct.pack(layout, int(value) if isinstance(value, str) else value)
     except ValueError, OverflowError, struct.error:

@@ -255,3 +255,9 @@ def test_a_long_body_takes_less_than_twice_its_size(unit):
 def test_a_routing_key_that_get_has_escaped_is_restored():
     (message,) = unpack(read(rb'{"routing_key":"caf\udce9","payload":"","payload_bytes":0}').packed)
     assert message.address == b"\0\4caf\xe9"
+
+
+@pytest.mark.parametrize("two", [b"2.0", b'"2"'])
+def test_a_whole_number_may_have_a_point_or_quotes(two):
+    line = b'{"payload":"ab","payload_bytes":%s,"properties":{"delivery_mode":%s}}' % (two, two)
+    assert decode_properties(unpack(read(line).packed)[0].header) == {"delivery_mode": 2}
