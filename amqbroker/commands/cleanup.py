@@ -25,6 +25,16 @@ async def wait_for_running_deletions(runner: Runner) -> None:
     await _wait_until(runner, all_have_left(runner.node.broker.cleanup.running_deletions))
 
 
+async def wait_for_stored_messages(runner: Runner) -> None:
+    """Wait until this node's queues have stored their transient messages, if they are doing so."""
+    broker = runner.node.broker
+    is_done = all_have_left(broker.transient_storage.queues)
+    while not is_done():
+        await runner.wait_turn()
+        await runner.wait_durable(broker.journal.barrier_position())
+    await runner.wait_durable(broker.journal.barrier_position())
+
+
 async def _wait_until(runner: Runner, condition: Callable[[], bool]) -> None:
     while not condition():
         await runner.wait_signal(runner.node.broker.cleanup.progressed)

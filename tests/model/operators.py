@@ -106,7 +106,10 @@ def pause(run):
 def change_queue(run):
     """Change or remove a queue's arguments for one feature."""
     queue, feature = _queue(run), run.pick(run.random.sample(run.features, len(run.features)))
-    if not queue or feature in (None, "priorities", "quorum", rules.SCHEDULE):
+    if not queue or feature in (None, "priorities", rules.SCHEDULE):
+        return
+    if feature == "quorum":
+        make_quorum(run, queue)
         return
     before = queue.history[-1]
     after = {key: value for key, value in before.items() if key not in rules.FEATURES[feature]}
@@ -122,6 +125,22 @@ def change_queue(run):
     run.ctl(
         "change_queue", name=queue.name, arguments=rules.as_arguments(dict(sorted(changes.items())))
     )
+    queue.history.append(after)
+    run.model.update_rules()
+    run.follow()
+
+
+def make_quorum(run, queue):
+    """Turn a classic queue into a quorum queue, unless that changes the meaning of an option."""
+    before = queue.history[-1]
+    after = before | {"queue-type": "quorum"}
+    is_possible = queue.durable and not queue.auto_delete and not queue.rules.is_quorum
+    if not is_possible or after != rules.make_valid_arguments(queue.name, after):
+        return
+    # A policy may suit only one type, and a quorum queue does not dead-letter what it refuses.
+    if run.model.policies or run.model.operator_policies or queue.rules.buries_refused:
+        return
+    run.ctl("change_queue", name=queue.name, arguments={"x-queue-type": "quorum"})
     queue.history.append(after)
     run.model.update_rules()
     run.follow()

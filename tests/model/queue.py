@@ -595,6 +595,10 @@ class Queue:
         self.group_buckets = self.group_buckets.changed(*rules.group_rate, self.broker.now)
         self.passed_over = self.passed_over if rules.takes_turns else {}
         self.was_switched |= not rules.strict_priorities
+        if rules.is_quorum and not before.is_quorum:
+            self.ids = {id: (known[0], True) for id, known in self.ids.items()}
+            for message in self.messages:
+                message.durable = True
         if before.holds_ids and not rules.holds_ids:
             self._release_ids()
         elif not before.holds_ids:

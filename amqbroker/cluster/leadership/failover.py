@@ -16,9 +16,7 @@ A node has one of three roles in a replicated queue:
 
 from __future__ import annotations
 
-from typing import Final, final
-
-from mypy_extensions import i64
+from typing import final
 
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.definitions.log import Version
@@ -37,18 +35,14 @@ from amqbroker.core.definitions import encoding
 from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.recovery.orphans import adopt_orphans
 from amqbroker.core.serving import end_serving
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.core.transient_storage import held_entries
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication import non_durable
 from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.replication.horizon import forget_horizons
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replica import Replica, attach
-from amqbroker.queues.replication.transient_messages import store_transient
 from amqbroker.sessions.remote import leader_changes
-
-# The bytes of transient messages that newly replicated queues may add to one journal batch.
-STORED_BYTES_PER_BATCH: Final = 16 * 1024 * 1024
 
 
 @final
@@ -85,11 +79,6 @@ class Failover:
         self._queue_was_deleted = False
         # The unassigned replicas that are cleared once their messages have been set aside, by id.
         self._replicas_to_clear: dict[int, Queue] = {}
-        # The ids of the newly replicated queues that have yet to store their transient messages.
-        self._uncopyable_queues: dict[int, None] = {}
-        # The bytes that they may store until the journal has synced this position.
-        self._storing_allowance: i64 = STORED_BYTES_PER_BATCH
-        self._storing_position: i64 = 0
 
     # Placement changes.
 
@@ -222,14 +211,9 @@ class Failover:
         self._claims.send_claims(claims)
 
     def tick(self) -> None:
-        """Clear unassigned replicas, store transient messages, and cancel the
-        consumers that were waiting for the leader of a deleted queue.
+        """Clear unassigned replicas, and cancel the consumers that were waiting for the leader of
+        a deleted queue.
         """
-        if self._storing_position <= self._broker.journal.synced_position:
-            self._storing_allowance = STORED_BYTES_PER_BATCH
-        if self._uncopyable_queues and self._storing_allowance > 0:
-            for queue_id in self._nodes.pace.next_batch(self._uncopyable_queues):
-                self._make_copyable(queue_id)
         waiting, self._replicas_to_clear = self._replicas_to_clear, {}
         for queue in waiting.values():
             placement = queue.placement
@@ -327,19 +311,18 @@ class Failover:
         host's data.
         """
         if queue.role == SOLE_REPLICA:
-            held = self._held_entries(queue)
+            held = held_entries(self._broker, queue)
             for line in queue.lines():
                 attach(line, None).start_replicating(
                     [entry for entry in held if entry.line is line]
                 )
             if self.is_leader(placement):
                 queue.role = LEADER
-                self._queue_leaders.lead(queue, placement, is_copyable=False)
+                self._queue_leaders.lead(queue, placement)
                 self._repairs.began_leading(queue)
                 for consumer in queue.consumers.all:
                     save_record(consumer)
-                self._uncopyable_queues[queue.id] = None
-                self._make_copyable(queue.id)
+                self._broker.transient_storage.add(queue)
             else:
                 # The placement was decided before this node restarted, so this node may not lead.
                 # Wait for the controller to appoint a leader.
@@ -350,36 +333,6 @@ class Failover:
             self._convert_to_mirror(queue)
             if self.is_leader(placement):
                 self._take_over(queue, placement, True)
-
-    def _make_copyable(self, queue_id: int) -> None:
-        """Store the next transient messages of a queue, and admit its mirrors after the last."""
-        led = self._queue_leaders.queues.get(queue_id)
-        if led is not None and led.queue.role == LEADER:
-            before = self._storing_allowance
-            if before > 0:
-                held = self._held_entries(led.queue)
-                self._storing_allowance = store_transient(led.queue, held, before)
-            if self._storing_allowance < before:
-                self._storing_position = self._broker.journal.position
-            if self._storing_allowance <= 0:
-                return
-            led.is_copyable = True
-        del self._uncopyable_queues[queue_id]
-
-    def _held_entries(self, queue: Queue) -> list[QueueEntry]:
-        """Return the queue's messages that are neither ready, settled nor packed."""
-        found = [
-            entry
-            for holder in leader_changes.holders_of(self._broker, queue)
-            for entries in holder.held_slices()
-            for entry in entries
-            if entry.line.queue is queue
-        ]
-        found.extend(
-            [entry for entry in self._broker.dead_letters.entries() if entry.line.queue is queue]
-        )
-        found.extend(queue.loading_dead_letters())
-        return found
 
     def _stop_leading(self, queue: Queue) -> None:
         """End this node's term as the leader of a queue."""

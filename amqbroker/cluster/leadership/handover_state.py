@@ -25,6 +25,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
+from amqbroker.core.transient_storage import holders_of
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
@@ -35,7 +36,6 @@ from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
-from amqbroker.sessions.remote.leader_changes import holders_of
 from amqbroker.transfer.leases import SavedLease, leases_of
 
 

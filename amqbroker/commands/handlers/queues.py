@@ -24,7 +24,12 @@ from amqbroker.commands.body_memory import (
     too_large_error,
 )
 from amqbroker.commands.body_output import WHOLE_BODY
-from amqbroker.commands.cleanup import wait_for_cleanup, wait_for_deletion, wait_for_requeues
+from amqbroker.commands.cleanup import (
+    wait_for_cleanup,
+    wait_for_deletion,
+    wait_for_requeues,
+    wait_for_stored_messages,
+)
 from amqbroker.commands.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.commands.handlers.lists import add_list_command
 from amqbroker.commands.handlers.queue_values import add_queue_values_command
@@ -138,6 +143,7 @@ class QueueCommands:
             )
 
         await self._runner.wait_durable(await self._runner.administer_across_turns(change))
+        await wait_for_stored_messages(self._runner)
         return {}
 
     async def delete_queue(

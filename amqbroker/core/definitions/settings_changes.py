@@ -54,9 +54,12 @@ def apply_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
     vhost, before = broker.vhosts[queue.vhost.name], queue.settings()
     if settings == before:
         return vhost.last_change_position(_definition_key(queue))
+    stored_transient = queue.line.stores_transient
     queue.set_settings(settings)
     if settings.arguments != before.arguments:
         broker.change_rules(vhost, queue, vhost.rules_for(queue))
+    if queue.line.stores_transient and not stored_transient:
+        broker.transient_storage.add(queue)
     queue.wake()
     if not queue.durable:
         return 0

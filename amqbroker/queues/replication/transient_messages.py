@@ -1,7 +1,7 @@
-"""Stores the transient messages that a queue held when it became replicated.
+"""Stores the transient messages that a queue held before it began to store them.
 
-A mirror can be sent only stored messages. Those in memory are journaled. A segment is not
-rewritten: it is synced, and recorded as having a stored message at every unsettled index.
+Those in memory are journaled. A segment is not rewritten: it is synced, and recorded as having a
+stored message at every unsettled index. core/transient_storage.py paces this work.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, VOLATILE, WRITTE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.replication.replica import store_delivery_count
 from amqbroker.queues.waiting.due_times import due_times_of
 from amqbroker.queues.waiting.packed import PackedEntries
 from amqbroker.store.journal.queue_log import QueueLog
@@ -55,6 +55,8 @@ def store_transient(queue: Queue, held: list[QueueEntry], allowance: i64) -> i64
             if stub.state == VOLATILE:
                 stub.state = WRITTEN
                 _store_due_time(stub)
+    if allowance > 0 and queue.deduplication is not None:
+        queue.deduplication.store_transient_ids()
     return allowance
 
 
@@ -74,7 +76,7 @@ def _store_segment(line: Line, log: QueueLog, segment: Segment, entries: list[Qu
                 log.record_requeue(entry)
     for index, count in line.requeue_counts.items():
         if live.contains(index):
-            attach(line, line.queue.replicator).set_delivery_count(index, count)
+            store_delivery_count(line, index, count)
     log.make_durable(segment, live, body_bytes)
 
 

@@ -4,7 +4,6 @@ from datetime import UTC, datetime
 from random import Random
 
 import pytest
-from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.message import WRITTEN, Entry, Message
@@ -18,59 +17,8 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.paging import small_memory, without_memory
 from tests.support.cluster.replicas import in_sync, kill_leader
+from tests.support.queues.transient import OPTIONS, Application
 from tests.support.transports import WALL_AT_ZERO
-
-OPTIONS = {
-    "plain": {},
-    "priorities": {"x-max-priority": 2},
-    "groups": {"x-group-header": "customer"},
-    "schedule": {"x-schedule-header": "at"},
-    "retries": {"x-delayed-retry-type": "all", "x-delayed-retry-min": 4000},
-    "unique": {"x-message-deduplication": True},
-}
-
-
-class Application:
-    """Publishes, takes, settles and purges at random, and knows which messages remain."""
-
-    def __init__(self, cluster, random):
-        self.cluster, self.random, self.ch = cluster, random, channel(cluster, "b")
-        self.persistent_share = random.choice((0.0, 0.0, 0.5))
-        self.count, self.remaining, self.held, self.delivered = 0, set(), [], set()
-
-    def publish(self):
-        random = self.random
-        self.count += 1
-        at = datetime.fromtimestamp(WALL_AT_ZERO + self.cluster.now + random.choice((0, 4)), UTC)
-        headers = {"customer": random.randrange(6), "at": at.isoformat()}
-        headers["x-deduplication-header"] = str(self.count)
-        mode = 1 + (random.random() < self.persistent_share)
-        properties = Basic.Properties(
-            delivery_mode=mode, priority=random.randrange(3), headers=headers
-        )
-        self.ch.publish(b"%2000d" % self.count, key="q", properties=properties)
-        self.remaining.add(self.count)
-
-    def work(self, steps):
-        ch, random = self.ch, self.random
-        for chance in [random.random() for _ in range(steps)]:
-            if chance < 0.2:
-                with ch.peer.one_write():
-                    for _ in range(random.randrange(12)):
-                        self.publish()
-            elif chance < 0.21:
-                ch.purge("q")
-                self.remaining = {int(each.body) for each in self.held}
-            elif chance < 0.7 and (message := ch.get("q")):
-                self.held.append(message)
-                self.delivered.add(int(message.body))
-            elif self.held:
-                message = self.held.pop(random.randrange(len(self.held)))
-                if chance < 0.85:
-                    ch.ack(message.tag)
-                    self.remaining.remove(int(message.body))
-                else:
-                    ch.send(Basic.Reject(message.tag, requeue=True))
 
 
 @pytest.mark.long
@@ -80,7 +28,7 @@ def test_messages_from_before_the_policy_survive(name, seed):
     cluster, random = MemoryCluster(), Random(f"{name} {seed}")
     random.choice((small_memory, without_memory))(cluster)
     broker(cluster, "b").memory.outbox.messages_max = random.choice((5, 1000))
-    application, durable = Application(cluster, random), seed % 4 != 3
+    application, durable = Application(cluster, channel(cluster, "b"), random), seed % 4 != 3
     application.ch.declare_queue("q", durable=durable, arguments=OPTIONS[name])
     application.work(80)
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
@@ -141,7 +89,7 @@ def test_no_mirror_is_in_sync_before_a_long_backlog_is_stored():
     cluster.advance(0.5)
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
     cluster.until(lambda: queue(cluster, "b").placement)
-    assert not queue(cluster, "b").replicator.is_copyable
+    assert queue(cluster, "b").id in broker(cluster, "b").transient_storage.queues
     cluster.until(lambda: in_sync(cluster) == "abc")
     assert [queue(cluster, node).line.log.stored_count() for node in "abc"] == [20] * 3
 
