@@ -308,7 +308,7 @@ server_properties:
   # Additional properties, as a mapping of names to strings.
   extra: {}
 
-# Definitions (users, virtual hosts, permissions, policies, queues and so on) to import at every start, in the JSON format of
+# Definitions (users, virtual hosts, permissions, policies, queues and so on) to import at every start, as JSON or YAML in the format of
 # `rabbitmqctl export_definitions` and `amqbroker ctl export_definitions`. The import overwrites later changes to its entries,
 # except that existing queues and exchanges are left unchanged. A cluster imports the file only when it is created.
 # On a single broker, the password, tags, permissions and limits that `users` states take precedence over the file.

@@ -27,13 +27,14 @@ import sys
 from collections.abc import Iterable, Sequence
 from inspect import signature
 from itertools import pairwise
-from pathlib import Path
 from typing import Any, TextIO
 from urllib.parse import quote, urlsplit
 
 # Control characters, and those that reorder the text around them.
 CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 Arguments = dict[str, Any]
+# The largest request that the broker accepts.
+BODY_BYTES_MAX = 32 * 1024 * 1024
 
 # As in server/tls/clients.py, which a downloaded script cannot import. The default flags of Python
 # 3.13 reject many private CAs.
@@ -233,7 +234,7 @@ class Broker:
         headers = {"Authorization": f"Basic {login}", "Content-Type": "application/json"}
         connection = self._create_connection()
         try:
-            text = None if body is None else json.dumps(body)
+            text = body if body is None or isinstance(body, bytes) else json.dumps(body)
             connection.request(method, f"{options.path_prefix}/api/{path}", text, headers)
             response = connection.getresponse()
             data = response.read().decode()
@@ -274,7 +275,7 @@ def read_arguments(words: Iterable[str], known: str) -> Arguments:
         elif name in JSON:
             try:
                 found[name] = json.loads(text)
-            except ValueError as error:
+            except (ValueError, RecursionError) as error:
                 raise CommandError(f"{name} is not valid JSON: {error}") from None
         else:
             found[name] = text
@@ -492,7 +493,10 @@ class Commands:
 
     def import_(self, file: str) -> None:
         """Read definitions from a file."""
-        found = json.loads(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+        with open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-") as stream:
+            found = stream.read(BODY_BYTES_MAX + 1)
+        if not 0 < len(found) <= BODY_BYTES_MAX:
+            raise CommandError(f"{file} is empty, or larger than {BODY_BYTES_MAX >> 20} MiB")
         self.broker.request("POST", self._definitions_path(), found)
         self.info(f'Uploaded definitions from "{file}" to {self.options.hostname}')
 

@@ -12,7 +12,7 @@ import yaml
 from yaml.reader import Reader, ReaderError
 from yaml.resolver import Resolver
 
-from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree
+from amqbroker.config.tree import ConfigError, Leaf, Problem, Sequence, Table, Tree
 from amqbroker.text.decoding import finish
 from amqbroker.text.yaml_reader import Path, YamlError, YamlReader, line_of
 
@@ -40,6 +40,21 @@ def from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:
     except YamlError as error:
         problems.append(Problem(f"{source}:{error.line}", error.reason))
         return None
+
+
+def read_values(text: str, source: str) -> object:
+    """Parse YAML into dicts, lists and scalars as they are spelled. Raises ConfigError."""
+    problems: list[Problem] = []
+    tree = from_yaml(text, source, problems)
+    if problems:
+        raise ConfigError(problems)
+    return tree and _value(tree)
+
+
+def _value(tree: Tree) -> object:
+    if isinstance(tree, Table):
+        return {name: _value(item) for name, item in tree.items.items()}
+    return list(map(_value, tree.items)) if isinstance(tree, Sequence) else tree.text
 
 
 class _TreeReader(YamlReader[Tree]):

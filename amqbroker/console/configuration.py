@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from amqbroker.console.exits import EXIT_USAGE, fail, report
+from amqbroker.small_files import read_small_file
 
 if TYPE_CHECKING:
     from amqbroker.config import Config
@@ -74,7 +75,7 @@ def read_config_file(file: str) -> bytes:
     from amqbroker.config import ConfigError, Problem
 
     try:
-        return Path(file).read_bytes()
+        return read_small_file(file)
     except OSError as error:
         text = f"cannot be read: {error.strerror}"
         raise ConfigError([Problem(file or "''", text)]) from None

@@ -12,10 +12,12 @@ import click
 import msgspec
 
 from amqbroker import presence
-from amqbroker.config import Listener, NodeTls, parse_listener
+from amqbroker.config import ConfigError, Listener, NodeTls, parse_listener
 from amqbroker.config.model import DEFAULT_CONTROL_PORT
+from amqbroker.config.yaml_tree import read_values, yaml_text
 from amqbroker.console.client import EXIT_UNAVAILABLE, BrokerError, ControlClient, result_or_raise
 from amqbroker.server.tls.clients import client_context
+from amqbroker.small_files import read_small_file
 
 FILE_NAME: Final = "remote.yaml"
 CONNECT_TIMEOUT_S: Final = 5.0
@@ -39,6 +41,11 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     tls: NodeTls
 
 
+def _read_settings(file: Path) -> _File:
+    values = read_values(yaml_text(read_small_file(file)), str(file))
+    return msgspec.convert(values, _File, strict=False)
+
+
 @final
 class Remote:
     """The nodes that one command may use, and the operator's credentials."""
@@ -49,11 +56,13 @@ class Remote:
             raise click.UsageError(f"{command} works only on the node's machine, because {reason}")
         file = Path(path, FILE_NAME) if presence.is_dir(Path(path)) else Path(path)
         try:
-            settings = msgspec.yaml.decode(file.read_bytes(), type=_File)
+            settings = _read_settings(file)
         except OSError as error:
             text = f"cannot read {file}: {error.strerror}"
             raise click.UsageError(f"--remote needs the cluster's directory: {text}") from None
-        except msgspec.DecodeError as error:
+        except ConfigError as error:
+            raise click.UsageError(str(error)) from None
+        except ValueError as error:
             raise click.UsageError(f"{file}: {error}") from None
         self.file = file
         self._context = _load_context(file, settings.tls)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from amqbroker import presence
 from amqbroker.config import Config
@@ -115,7 +115,7 @@ def _cite(file: str, lines: list[str]) -> list[str]:
     return [f"{file}: {line}" for line in truncate_lines(lines)]
 
 
-def read_definitions(file: str) -> dict[str, object]:
+def read_definitions(file: str) -> dict[str, Any]:
     """Read and parse a definitions file. Raises DefinitionsError."""
     try:
         with open(file, "rb") as stream:

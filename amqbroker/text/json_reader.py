@@ -10,12 +10,15 @@ import json
 import re
 from collections import Counter
 from collections.abc import Generator
+from contextlib import suppress
 from typing import Any, Final, final
 
 from amqbroker.text.decoding import NESTING_MAX, TOO_DEEP, Steps, finish
 
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
 _COMMA: Final = re.compile(r"[ \t\n\r]*,[ \t\n\r]*")
+_AS_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
+_NOT_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in b"[]{}")
 # Possible lone surrogates, as JSON escapes and as UTF-8. Valid escaped pairs do not match.
 # Keep the patterns separate: `re` searches much faster for a pattern with a literal prefix.
 _ESCAPED_SURROGATE: Final = re.compile(
@@ -44,6 +47,20 @@ def check_surrogates(value: object, data: bytes) -> object:
 def read_json(text: str) -> Any:
     """Parse a short text, such as an argument. Raises ValueError, also if it is nested too deep."""
     return finish(JsonReader(text).read())
+
+
+def read_if_valid(data: bytes) -> Any:
+    """Parse a document with unique keys twice as fast as `JsonReader`, but without steps.
+
+    Return None if only `JsonReader` can tell whether the document is valid, or where it is not.
+    """
+    brackets = data.translate(_AS_BRACKETS, _NOT_BRACKETS)
+    for _ in range(NESTING_MAX):
+        if not (brackets := brackets.replace(b"[]", b"")):
+            with suppress(ValueError, RecursionError):
+                return json.loads(data, object_pairs_hook=_without_duplicates)
+            break
+    return None
 
 
 @final

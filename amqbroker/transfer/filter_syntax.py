@@ -13,12 +13,12 @@ can use it.
 
 from __future__ import annotations
 
-import json
 import re
 from itertools import takewhile
 from typing import Any, Final
 
 from amqbroker.queues.state_names import DEATH_REASONS
+from amqbroker.text.json_reader import read_json
 
 FIELDS: Final = (
     *("id", "message_id", "correlation_id", "headers", "routing_key", "body", "text"),
@@ -96,8 +96,8 @@ def _add_once(table: dict[str, Any], name: str, value: object) -> None:
 
 def _parse_json(name: str, value: str) -> object:
     try:
-        return json.loads(value)
-    except ValueError, RecursionError:
+        return read_json(value)
+    except ValueError:
         raise ValueError(f"the value after '{name}:=' is not valid JSON") from None
 
 

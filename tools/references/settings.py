@@ -18,6 +18,7 @@ INTRODUCTION = """\
 Settings come from a YAML file (`amqbroker --config FILE`), which needs only those that you change.
 `amqbroker sample-config` prints all of them, and `amqbroker check-config FILE` checks a file. A
 [reload](../CHANGING.md#reload) applies a change, unless the setting needs a restart.
+The file has [limits](FILES.md#limits) on its size, nesting and aliases.
 """
 SAMPLE = files("amqbroker.config").joinpath("sample.yaml").read_text("utf-8")
 LINES = SAMPLE.splitlines()

@@ -6,7 +6,6 @@ named after the control socket command's arguments.
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Callable
 from typing import Any, Final
@@ -18,6 +17,7 @@ from amqbroker.cli.ctl.lists import Row, complete_vhost, optional_vhost, vhost_o
 from amqbroker.console.client import complete_from_list, request, request_rows
 from amqbroker.console.inputs import password_from, standard_input
 from amqbroker.console.output import print_info, print_rows, print_warnings
+from amqbroker.text.json_reader import read_json
 
 # A click.option() or click.argument() decorator.
 Parameter = Callable[[Any], Any]
@@ -51,8 +51,8 @@ def _change_command(name: str, help_text: str, success: str, *parameters: Parame
 def _parse_json(_context: click.Context, option: click.Parameter, text: str) -> object:
     """Parse a JSON argument."""
     try:
-        return json.loads(text)
-    except (ValueError, RecursionError) as error:
+        return read_json(text)
+    except ValueError as error:
         raise click.BadParameter(f"{text!r} is not valid JSON: {error}") from None
 
 

@@ -25,6 +25,7 @@ from amqbroker.console.exits import fail
 from amqbroker.console.inputs import standard_input
 from amqbroker.console.output import print_info, wants_table
 from amqbroker.queues.state_names import STATES
+from amqbroker.text.json_reader import read_json
 from amqbroker.transfer.filter_syntax import HEADER_FIELDS, parse_filter
 
 # The number of body bytes shown of a message that stays in its queue, in the default format.
@@ -164,8 +165,8 @@ def parse_headers(headers: list[str]) -> dict[str, object]:
         name, _, value = pair.partition("=")
         if name.endswith(":"):
             try:
-                table[name[:-1]] = json.loads(value)
-            except ValueError, RecursionError:
+                table[name[:-1]] = read_json(value)
+            except ValueError:
                 raise click.BadParameter(f"{value!r} is not valid JSON in {pair!r}") from None
         else:
             table[name] = value

@@ -7,7 +7,6 @@ string, Rows or a Document to print, or None.
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 from collections.abc import Callable
@@ -29,6 +28,7 @@ from amqbroker.cli.rabbitmq.output import (
 )
 from amqbroker.console.client import EXIT_UNAVAILABLE, broker_options, node_option
 from amqbroker.console.output import printable
+from amqbroker.text.json_reader import read_json
 from amqbroker.text.redaction import text_without_secrets
 
 # Machine-readable output formats, in which the progress line (banner) is not printed.
@@ -149,8 +149,8 @@ def _print_output(output: Output, call: Call) -> None:
 def parse_json(text: str) -> Any:
     """Parse a JSON argument, failing with RabbitMQ's error message."""
     try:
-        return json.loads(text)
-    except (ValueError, RecursionError) as error:
+        return read_json(text)
+    except ValueError as error:
         raise ToolError(EXIT_UNAVAILABLE, f"JSON decoding error. Reason: {error}") from None
 
 

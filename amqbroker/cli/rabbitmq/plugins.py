@@ -21,6 +21,7 @@ from amqbroker.cli.rabbitmq.output import Document
 from amqbroker.console.client import EXIT_DATA, EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
 from amqbroker.deployment.image.container import Container
 from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
+from amqbroker.small_files import read_small_file
 from amqbroker.store.disk import PLUGINS_FILE_NAME
 from amqbroker.text.decoding import decode_text
 
@@ -38,7 +39,7 @@ def enabled_plugins() -> tuple[list[str], Path]:
     """Return the explicitly enabled plugins and the file that records them."""
     file = _plugins_file()
     try:
-        return NAME.findall(re.sub("%.*", "", decode_text(file.read_bytes()))), file
+        return NAME.findall(re.sub("%.*", "", decode_text(read_small_file(file)))), file
     except OSError:
         return [], file
     except ValueError as error:

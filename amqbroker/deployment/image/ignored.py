@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import filecmp
 import glob
-import json
 import os
 import re
 from contextlib import suppress
@@ -23,6 +22,7 @@ from amqbroker.deployment.image.sources import ENVIRONMENT, read_sources
 from amqbroker.deployment.translation.run import translate
 from amqbroker.deployment.translation.state import ALIASES, Verdict
 from amqbroker.deployment.translation.users import IMPORT_SOURCE_KEYS
+from amqbroker.server.definitions_file import DefinitionsError, read_definitions
 
 _REPLACEMENT: Final = "use the image that is built with `--target rabbitmq`"
 _VARIABLE: Final = r"RABBITMQ_(\w+_(ARGS|FILES?)|(MNESIA|NODE|SSL|VM)_\w+|USERNAME|PASSWORD)"
@@ -123,10 +123,8 @@ def check_first_password(container: Container, file: str | None, data: Path) -> 
 def _keeps_default_password(file: str, user: str) -> bool:
     """Return whether a definitions file has no users, or gives this one the default password."""
     default = FirstStart().password
-    with suppress(OSError, ValueError, TypeError, LookupError, AttributeError):
-        users = {
-            each["name"]: each for each in json.loads(Path(file).read_bytes()).get("users", [])
-        }
+    with suppress(DefinitionsError, ValueError, TypeError, LookupError, AttributeError):
+        users = {each["name"]: each for each in read_definitions(file).get("users", [])}
         if not users or users[user].get("password") == default:
             return True
         return verify(users[user]["password_hash"], default.encode())

@@ -18,6 +18,7 @@ from amqbroker.deployment.image.container import ACCEPT, Container, has_data, sa
 from amqbroker.deployment.image.sources import ENVIRONMENT
 from amqbroker.deployment.translation.state import Entry, Translation, Verdict
 from amqbroker.deployment.translation.users import IMPORT_SOURCE_KEYS
+from amqbroker.server.definitions_file import DefinitionsError, read_definitions
 
 _GUEST: Final = FirstStart().user
 _BITNAMI_USER: Final = "user"
@@ -105,13 +106,20 @@ def _definitions_file(container: Container) -> Path:
     return container.path("RABBITMQ_DEFINITIONS_FILE", container.root / "app/load_definition.json")
 
 
+def _may_have_users(file: Path) -> bool:
+    try:
+        return "users" in read_definitions(str(file))
+    except DefinitionsError:
+        return True  # The import reports the error.
+
+
 def _adopt_definitions(container: Container, translation: Translation) -> bool:
     """Return whether definitions replace the default user."""
     if _variable(container, "LOAD_DEFINITIONS").lower() in _YES and not translation.find(
         IMPORT_SOURCE_KEYS
     ):
         file = _definitions_file(container)
-        if os.access(file, os.R_OK) and b'"users"' in file.read_bytes():
+        if os.access(file, os.R_OK) and _may_have_users(file):
             _offer(translation, "load_definitions", str(file))
         elif os.path.exists(file):
             reason = (

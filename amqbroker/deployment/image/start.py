@@ -31,6 +31,7 @@ from amqbroker.deployment.image.volumes import (
     link_data_dir,
 )
 from amqbroker.server.encryption.keys import COMMAND_LOCK
+from amqbroker.small_files import read_small_file
 from amqbroker.text.decoding import decode_text
 
 
@@ -92,7 +93,7 @@ def _read_secret_files(container: Container) -> None:
     for name in names:
         if file := os.environ.pop(f"{name}_FILE", ""):
             try:
-                value = decode_text(Path(file).read_bytes()).rstrip("\r\n")
+                value = decode_text(read_small_file(file)).rstrip("\r\n")
                 if not value:
                     raise ValueError(f"{file} is empty")
                 if (os.environ.get(name) or value) != value:

@@ -7,7 +7,7 @@ import re
 from typing import Any, BinaryIO, Final
 
 from amqbroker.text.decoding import Steps, decode_text, finish
-from amqbroker.text.json_reader import JsonReader, check_surrogates
+from amqbroker.text.json_reader import JsonReader, check_surrogates, read_if_valid
 
 DEFINITIONS_BYTES_MAX: Final = 128 * 1024 * 1024
 # YAML may begin with a brace too, but its keys rarely have quotes.
@@ -26,6 +26,8 @@ def read_document(file: BinaryIO) -> dict[str, Any]:
     data = file.read(DEFINITIONS_BYTES_MAX + 1)
     if len(data) > DEFINITIONS_BYTES_MAX:
         raise ValueError(f"the file is larger than {DEFINITIONS_BYTES_MAX >> 20} MiB")
+    if is_json(data) and isinstance(document := read_if_valid(data), dict):
+        return document
     return finish(document_steps(data))
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from cryptography import x509
@@ -16,6 +15,7 @@ from jwt.algorithms import Algorithm
 
 from amqbroker.config.model import OAuth
 from amqbroker.server.oauth.keys import RSA_BITS_MIN, SigningKeys
+from amqbroker.small_files import read_small_file
 
 USABLE_KEY: Final = f"public key (RSA with at least {RSA_BITS_MIN} bits, ECDSA or EdDSA)"
 
@@ -69,6 +69,6 @@ def _converter_for(key: object) -> Algorithm:
 
 def _read(setting: str, file: str) -> bytes:
     try:
-        return Path(file).read_bytes()
+        return read_small_file(file)
     except OSError as error:
         raise KeyFileError(f"{setting}: cannot read {file}: {error.strerror}") from None

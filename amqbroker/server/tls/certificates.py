@@ -8,13 +8,13 @@ because some clients accept it and the others report the problem themselves.
 from __future__ import annotations
 
 import ssl
-from pathlib import Path
 from typing import Final
 
 from amqbroker.config import NodeTls, Tls
 from amqbroker.config.model import INTERMEDIATES_MAX
 from amqbroker.server.tls.chains import limit_chains
 from amqbroker.server.tls.clients import VERIFY_FLAGS, client_context
+from amqbroker.small_files import read_small_file
 from amqbroker.transfer.relay.uris import TlsOptions
 
 VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -192,4 +192,4 @@ def _check_pem_file(key: str, file: str, marker: str, expected: str) -> list[tup
 
 
 def _read(file: str) -> str:
-    return Path(file).read_text(encoding="ascii", errors="replace")
+    return read_small_file(file).decode("ascii", "replace")

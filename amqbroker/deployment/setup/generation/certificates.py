@@ -17,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
 from amqbroker.deployment.setup.files import SetupError
+from amqbroker.small_files import read_small_file
 
 AUTHORITY_DAYS: Final = 7305
 # Apple's systems reject server certificates that are valid for more than 825 days.
@@ -93,7 +94,7 @@ def covers(pair: KeyPair, host: str) -> bool:
 def read_certificates(path: Path) -> str:
     """Return the certificates of a PEM file, without any key that it also holds."""
     try:
-        found = x509.load_pem_x509_certificates(path.read_bytes())
+        found = x509.load_pem_x509_certificates(read_small_file(path))
     except ValueError:
         raise SetupError(f"{path} contains no certificate in PEM format") from None
     return "".join(each.public_bytes(_PEM).decode() for each in found)
@@ -103,7 +104,7 @@ def read_pair(certificate_file: Path, key_file: Path | None) -> KeyPair:
     """Read an unexpired certificate and its key, which may be in the same file."""
     certificate, key_file = read_certificates(certificate_file), key_file or certificate_file
     try:
-        key = serialization.load_pem_private_key(key_file.read_bytes(), None)
+        key = serialization.load_pem_private_key(read_small_file(key_file), None)
     except ValueError, TypeError, UnsupportedAlgorithm:
         raise SetupError(f"{key_file} contains no unencrypted private key in PEM format") from None
     if key.public_key() != x509.load_pem_x509_certificate(certificate.encode()).public_key():

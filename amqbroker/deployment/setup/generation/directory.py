@@ -27,6 +27,7 @@ from amqbroker.deployment.setup.generation.certificates import KeyPair
 from amqbroker.deployment.setup.generation.clients import client_modules, trusted_authority
 from amqbroker.deployment.setup.generation.node_files import CONTROL_PAIR, FILES, SYSTEM, node_files
 from amqbroker.deployment.setup.generation.plan import ADMINISTRATOR, APPLICATION, Node, Plan
+from amqbroker.small_files import read_small_file
 from amqbroker.text.decoding import decode_text
 
 # The operator's directory that works until the nodes have their new keys.
@@ -87,7 +88,7 @@ def _read_passwords(plan: Plan, directory: Path) -> None:
     for user, (file, prefix) in _PASSWORD_FILES.items() if plan.users else ():
         path = directory / file
         try:
-            text = decode_text(path.read_bytes()).strip() if presence.exists(path) else ""
+            text = decode_text(read_small_file(path)).strip() if presence.exists(path) else ""
         except ValueError as error:
             raise SetupError(f"{path}: {error}") from None
         password = text.removeprefix(prefix) if text.startswith(prefix) else ""

@@ -17,6 +17,8 @@ from typing import BinaryIO, Final
 import click
 
 from amqbroker.deployment.setup.files import SetupError
+from amqbroker.small_files import FILE_BYTES_MAX
+from amqbroker.text.json_reader import read_json
 
 CHART: Final = "amqbroker"
 # A StatefulSet's name has at most 52 characters, and the chart appends "-zookeeper".
@@ -80,7 +82,8 @@ def renew_secrets(file: BinaryIO, names: tuple[str, ...]) -> None:
     Pipe the result into `kubectl replace -f -`. The CAs and the passwords stay the same.
     """
     try:
-        secret = json.load(file)
+        data = file.read(FILE_BYTES_MAX)
+        secret = read_json(data.decode(json.detect_encoding(data)))
         name, namespace = secret["metadata"]["name"], secret["metadata"]["namespace"]
         authorities = {key: b64decode(value).decode() for key, value in secret["data"].items()}
         _print(name.removesuffix("-authorities"), namespace, _issue(authorities, names))
