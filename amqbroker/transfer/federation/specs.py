@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import ClassVar, Final, Self
 
 from amqbroker.transfer.federation.upstreams import Settings, Upstream
-from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE as INTERNAL_PURPOSE
 from amqbroker.transfer.relay.spec import EndSpec, LinkId, LinkSpec
 from amqbroker.transfer.relay.uris import local_uri
 
