@@ -23,7 +23,7 @@ from amqbroker.cluster.replication.critical_queues import count_leaderless
 from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
-from amqbroker.commands.body_output import BODY_COMMANDS, WHOLE_BODY, reserved_output
+from amqbroker.commands.body_output import reserved_output
 from amqbroker.commands.coverage import report_missing_nodes
 from amqbroker.commands.exchange_lists import COUNTERS, KEY_COLUMNS, with_total_counters
 from amqbroker.commands.forwarded_options import first_unknown_option
@@ -40,10 +40,9 @@ from amqbroker.commands.registry import (
     Rows,
     next_rows,
 )
-from amqbroker.commands.row_filters import WHERE_RELEASE, filter_afterwards
+from amqbroker.commands.row_filters import filter_afterwards
 from amqbroker.core.cluster_api import is_stranded
 from amqbroker.core.events.audit import DELETE_QUEUE
-from amqbroker.management.definitions.older_controller import for_older_controller
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
     NOT_FOUND,
@@ -53,7 +52,7 @@ from amqbroker.management.errors import (
 )
 from amqbroker.management.listings.exchanges import EXCHANGES
 from amqbroker.management.listings.queues import QUEUES
-from amqbroker.releases import CONFINED_IMPORTS_RELEASE, release_of
+from amqbroker.releases import release_of
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import drained
 
@@ -268,9 +267,6 @@ class CommandDispatcher:
         """Execute a command on another node and return its response."""
         neighbour = self._components.nodes.election.neighbours.get(node)
         release = 0 if neighbour is None else release_of(neighbour.version)
-        if command.listing is not None and arguments.get("where") and release < WHERE_RELEASE:
-            call = partial(self._call, node, command)
-            return await filter_afterwards(command.listing, arguments, call)
         given = _arguments_for_release(command, arguments, release)
         call_id = self._next_call_id
         self._next_call_id += 1
@@ -429,11 +425,6 @@ def _arguments_for_release(command: Command, arguments: Arguments, release: int)
         for name, value in command.without_defaults(arguments).items()
         if command.parameters[name].hint_since <= release
     }
-    if command.name in BODY_COMMANDS:
-        # Release 0.10 truncates bodies by default.
-        given["body_bytes_max"] = given.get("body_bytes_max", WHOLE_BODY)
-    if "definitions" in given and release < CONFINED_IMPORTS_RELEASE:
-        given["definitions"] = for_older_controller(given["definitions"], given.get("vhost", ""))
     if command.listing is not None and "columns" in given:
         newer = {name for name, each in command.listing.columns.items() if each.since > release}
         # An empty list would select the default columns.

@@ -1,21 +1,18 @@
 """The argument `where` of list commands, which names the values that some columns may have.
 
 A listing normally applies it itself (management/listings/listing.py). `filter_afterwards` serves
-the sources of rows that cannot: a node of release 0.10, and the merged list of a cluster's queues.
+the merged list of a cluster's queues, which cannot.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import Any
 
 from amqbroker.commands.registry import Arguments, Result, Rows
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.listings.listing import ListingSpec, Where
 from amqbroker.server.loop.time_slices import collect, drained
-
-# The first release whose list commands take `where`.
-WHERE_RELEASE: Final = 11
 
 
 def parse_where(

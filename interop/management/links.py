@@ -50,6 +50,67 @@ def shovel(page: Page, api: Api) -> None:
     page.see("No shovels.")
 
 
+def shovel_from_an_exchange(page: Page, api: Api) -> None:
+    """Waiting messages outlast an edit, a restart and a pause, and the deletion names them."""
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    api.put("queues/%2F/refusing", {"durable": True, "arguments": full})
+    page.show("links")
+    page.press("Add shovel")
+    page.fill(Name="copier", Or_source_exchange="amq.fanout")
+    page.fill(Destination_URI="amqp://", Destination_queue="refusing")
+    page.press("Save")
+    page.see("Shovel copier saved.")
+    wait_until(lambda: api.ask("GET", "links").document[0]["state"] == "running", "it runs")
+
+    def publish_events(count: int) -> None:
+        message = {"properties": {}, "routing_key": "", "payload": "m"}
+        for _ in range(count):
+            body = {**message, "payload_encoding": "string"}
+            assert api.ask("POST", "exchanges/%2F/amq.fanout/publish", body).document["routed"]
+
+    publish_events(8)
+    page.press("Restart")
+    page.see("Link restarted.")
+    page.press("Pause")
+    page.see("Paused", SHOVELS)
+    publish_events(10)
+    page.press("Delete")
+    page.see("with the messages that it has not moved", "dialog")
+    page.press("Cancel")
+    page.press("Edit")
+    page.fill(Destination_queue="copies")
+    page.press("Save")
+    page.see("copies", SHOVELS)
+    api.put("queues/%2F/copies", {"durable": True})
+    page.press("Resume")
+    wait_until(lambda: api.ready("copies") == 18, "all messages have arrived")
+    page.press("Delete")
+    page.confirm('Delete the shovel "copier"?', "Delete")
+    page.see("No shovels.")
+    assert not any(each["name"].startswith("shovel.") for each in api.ask("GET", "queues").document)
+
+
+def copied_shovel(page: Page, api: Api) -> None:
+    """The copy of a shovel in another virtual host resumes only after a question."""
+    api.put("vhosts/copy", {})
+    api.fill("originals", 20)
+    value = {"src-uri": "amqp://", "src-queue": "originals"}
+    value |= {"dest-uri": "amqp:///copy", "dest-queue": "taken"}
+    parameter = {"vhost": "/", "component": "shovel", "name": "twin", "value": value}
+    api.ask("POST", "definitions/copy", {"parameters": [parameter]})
+    page.show("links?vhost=copy")
+    page.see("Paused", SHOVELS)
+    page.press("Resume")
+    page.see("from the virtual host /, not from copy", "dialog")
+    page.press("Cancel")
+    assert api.ask("GET", "links/copy").document[0]["state"] == "paused"
+    page.press("Resume")
+    page.confirm('Resume the shovel "twin"?', "Resume")
+    wait_until(lambda: api.ready("originals") == 0, "the shovel runs")
+    page.show("links")
+    api.ask("DELETE", "vhosts/copy")
+
+
 def failed_federation_link(page: Page, api: Api) -> None:
     """An upstream that refuses the login shows the reason, here and in the overview."""
     listeners = api.ask("GET", "overview").document["listeners"]
@@ -161,6 +222,8 @@ def hidden_password(page: Page, api: Api) -> None:
 
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     shovel,
+    shovel_from_an_exchange,
+    copied_shovel,
     failed_federation_link,
     own_virtual_host,
     missing_destination,

@@ -2,9 +2,7 @@
 
 import pytest
 
-from amqbroker import __version__
 from amqbroker.cluster.replication.critical_queues import awaits_replica, lagging_queues
-from amqbroker.config.model import Cluster
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.defaults import DefaultCluster
@@ -79,21 +77,6 @@ def test_a_node_with_a_reverted_disk_never_continues_alone():
     assert len(channel(cluster, "b").get_bodies("q")) == 3
 
 
-def test_existing_queues_get_their_mirrors_when_the_last_node_is_upgraded():
-    cluster = DefaultCluster(copies=1)
-    declare(cluster)
-    run_version(cluster, "c", PREVIOUS_VERSION)
-    cluster.settings = Cluster()
-    for node in "ba":
-        run_version(cluster, node, __version__)
-    cluster.advance(5.0)
-    declare(cluster, name="new")
-    assert (in_sync(cluster), lacks_replicas(cluster, "b")) == ("a", False)
-    run_version(cluster, "c", __version__)
-    cluster.advance(5.0)
-    assert (in_sync(cluster), in_sync(cluster, "new")) == ("abc", "abc")
-
-
 def test_mirrors_that_are_added_while_their_leader_rejoins_mark_no_message():
     cluster = DefaultCluster(copies=1)
     declare(cluster, "c")
@@ -125,12 +108,8 @@ def test_added_replicas_wait_for_disk_space_and_leave_half_of_it():
         ch = channel(cluster, "a")
         for _ in range(1 if name == "small" else 10):
             ch.publish(bytes(100_000), key=name, properties=PERSISTENT)
-    cluster.settings = Cluster()
-    run_version(cluster, "c", PREVIOUS_VERSION)
-    for node in "ab":
-        run_version(cluster, node, __version__)
     measure(cluster, "b", 3_000_000)
-    run_version(cluster, "c", __version__)
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
     cluster.advance(5.0)
     assert sorted(in_sync(cluster, name) for name in "qr") == ["abc", "ac"]
     assert in_sync(cluster, "small") == "abc"

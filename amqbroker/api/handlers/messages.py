@@ -253,7 +253,7 @@ async def _await_lease(api: Api, user: User, arguments: Item) -> list[Item]:
         except ApiError as error:
             if wait_s == 0 or not is_leader_change(error, arguments):
                 raise
-        # The queue's leader has checked too, but it may not know of a change yet, or be too old.
+        # The queue's leader has checked too, but it may not know of a change yet.
         _check_access(api, user, arguments)
         remaining_s = round(deadline - loop.time())
         if rows or remaining_s <= 0:

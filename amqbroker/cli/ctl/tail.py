@@ -155,11 +155,7 @@ class _Watch:
         return [row for row in rows if row["is_open"]]
 
     def _find_gaps(self, rows: list[NodeRow], missing: set[str]) -> list[str]:
-        older = {node: version for row in rows for node, version in row["older_nodes"].items()}
-        causes = {
-            node: f"runs the older version {older[node]}" if node in older else "does not answer"
-            for node in missing
-        }
+        causes = dict.fromkeys(missing, "does not answer")
         for row in rows:
             if not row["is_open"]:
                 causes[row["node"]] = "has restarted, or has not heard from this command"

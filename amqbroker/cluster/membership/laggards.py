@@ -17,7 +17,6 @@ from typing import Final, final
 from amqbroker.cluster.membership.demotions import FULL_MEMBERS_MIN
 from amqbroker.cluster.membership.lag import CATCHING_UP, DELAYED, SLOW, LagMeter
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.membership.register import BYPASS_RELEASE
 from amqbroker.cluster.membership.slow_disks import RECOVERY_S
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
@@ -81,11 +80,6 @@ class Laggards(TimerTarget):
     def _can_demote(self) -> bool:
         return self.is_enabled and len(self._nodes.members()) > FULL_MEMBERS_MIN
 
-    def may_bypass(self) -> bool:
-        """Return whether the setting and the releases of all nodes allow a bypass."""
-        is_mixed = self._nodes.why_too_old(BYPASS_RELEASE, include_stopped=True) != ""
-        return self.is_enabled and not is_mixed
-
     # Measuring.
 
     def tick(self, now: float, late_s: float) -> None:
@@ -93,7 +87,7 @@ class Laggards(TimerTarget):
         nodes = self._nodes
         self.meter.own.raise_peak(late_s, now)
         self.meter.track_members()
-        nodes.election.may_demote_controller = self.may_bypass()
+        nodes.election.may_demote_controller = self.is_enabled
         demoted = nodes.demoted()
         if now < self._probes_until or nodes.own_id in demoted or (demoted and nodes.is_controller):
             self._probe(now)

@@ -22,9 +22,7 @@ from typing import Final, final
 from amqbroker.queues.replication.placement import RECOVERIES_KEPT
 
 FORMAT: Final = 1
-# The first release that heeds `Register.bypasses`.
-BYPASS_RELEASE: Final = 11
-# The format of a register with such entries. An older release refuses it, and logs this text.
+# The format of a register with `bypasses`. A release before 0.11 refuses it, and logs this text.
 BYPASS_FORMAT: Final = (
     "2 while a replica lags (if this lasts, start release 0.11 until no node is shown as lagging)"
 )

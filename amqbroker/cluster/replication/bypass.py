@@ -151,12 +151,8 @@ class Bypass:
                 self._paused_until = now + PAUSE_S
         if node not in leaders.dispensable_counts or now < self._paused_until or register is None:
             return False
-        # A controller whose process this node has not met may run an older release.
-        controller = election.neighbours[register.controller]
-        if controller.is_other_incarnation(register.incarnation):
-            return False
-        # A node that stops should leave no entry, which would delay a rollback.
-        return self._laggards.may_bypass() and not self._nodes.is_leaving
+        # A node that stops should leave no entry behind.
+        return self._laggards.is_enabled and not self._nodes.is_leaving
 
     # The entry.
 

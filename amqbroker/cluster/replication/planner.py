@@ -30,7 +30,7 @@ from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change
 from amqbroker.cluster.definitions.window import ChangeWindow
 from amqbroker.cluster.membership.nodes import BYPASS_REPLICAS_MIN, Nodes
-from amqbroker.cluster.membership.register import BYPASS_RELEASE, TAKEOVER_EPOCH_SKIP
+from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
 from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
 from amqbroker.cluster.membership.zones import Zones
@@ -40,7 +40,6 @@ from amqbroker.cluster.replication.policies import (
     ReplicaSpec,
     configured_replicas,
     first_leader,
-    is_upgrading,
     lowered_peak,
     required_in_sync_for,
     required_without_demoted,
@@ -130,7 +129,6 @@ class Placements:
         self._evacuation = Evacuation(broker, nodes, statuses)
         # The time from which replicas may move off draining nodes, or 0 if it has passed.
         self._evacuation_at = 0.0
-        self._was_upgrading = False
 
     def nodes_changed(self) -> None:
         """Schedule all queues for re-evaluation, because a node joined, left or restarted."""
@@ -226,9 +224,6 @@ class Placements:
             self._evacuation_at = now + EVACUATION_DELAY_S
         elif 0 < self._evacuation_at <= now:
             self._evacuation_at = 0.0
-            self._must_check_all_queues = True
-        if self._was_upgrading != is_upgrading(self._broker):
-            self._was_upgrading = not self._was_upgrading
             self._must_check_all_queues = True
         if states.has_new_list:
             states.has_new_list = False
@@ -335,7 +330,7 @@ class Placements:
 
     def initial_placement(self, queue: Queue, leader: str) -> Placement | None:
         """Return the placement of a new queue, or None if it is not replicated."""
-        spec = configured_replicas(self._broker, queue, is_new=True)
+        spec = configured_replicas(self._broker, queue)
         if spec is None or self._nodes.incarnation_of(leader) == 0:
             return None
         members = self._nodes.members()
@@ -417,10 +412,7 @@ class Placements:
         """Return whether only the leader can tell that all of `in_sync` have every confirmed
         message. An entry in the register would no longer apply to them.
         """
-        nodes, leader = self._nodes, placement.leader
-        if not len(in_sync) < BYPASS_REPLICAS_MIN <= len(placement.in_sync):
-            return False
-        return nodes.release_of(leader) >= BYPASS_RELEASE or not nodes.is_up(leader)
+        return len(in_sync) < BYPASS_REPLICAS_MIN <= len(placement.in_sync)
 
     def reserve_offsets(self, queue: Queue, limit: i64) -> None:
         """Ask the controller to reserve a stream's offsets below `limit`. Called on its leader."""

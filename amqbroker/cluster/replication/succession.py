@@ -25,7 +25,6 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.membership.register import BYPASS_RELEASE
 from amqbroker.cluster.membership.witnesses import TAKE_OVER, WITNESS_NODES_MIN
 from amqbroker.cluster.replication.policies import required_in_sync_for
 from amqbroker.cluster.replication.replica_states import (
@@ -132,7 +131,7 @@ class Succession:
             is_spare = node != placement.leader and node in register.demoted
             if is_spare and self.trusted(queue, placement):
                 continue
-            if nodes.is_member(node) and nodes.release_of(node) >= BYPASS_RELEASE:
+            if nodes.is_member(node):
                 return True
         return False
 

@@ -33,7 +33,6 @@ from amqbroker.management.findings.ignored_policies import (
     why_displacing,
     why_ignored,
 )
-from amqbroker.releases import VHOST_PROTECTION_RELEASE
 from amqbroker.server.auth.checks import authenticate
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import paced
@@ -84,7 +83,7 @@ class AccessCommands:
             vhosts.enable_vhost_deletion_protection,
             vhosts.disable_vhost_deletion_protection,
         ):
-            self._add_change_command(change, subject=Subject.VHOST, since=VHOST_PROTECTION_RELEASE)
+            self._add_change_command(change, subject=Subject.VHOST)
         self._commands.add(On.CONTROLLER, self.delete_vhost, subject=Subject.VHOST)
         self._add_change_command(vhosts.set_vhost_limits, vhosts.config_warning, Subject.VHOST)
         self._add_change_command(vhosts.clear_vhost_limits, vhosts.config_warning, Subject.VHOST)

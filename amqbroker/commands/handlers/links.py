@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, final
+from typing import final
 
 import anyio.lowlevel
 
 from amqbroker.commands.audit import Subject
-from amqbroker.commands.registry import Commands, Hint, On, Result, Rows, next_rows
+from amqbroker.commands.registry import Commands, On, Result, Rows, next_rows
 from amqbroker.management import links, parameters
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.queues.replication.placement import REMOTE_LEADER
@@ -52,7 +52,7 @@ class LinkCommands:
         self,
         vhost: str = "",
         columns: Sequence[str] = (),
-        kind: Annotated[str, Hint(since=11)] = "",
+        kind: str = "",
     ) -> Rows:
         """List the links that this node reports."""
         for column in columns:
@@ -62,7 +62,7 @@ class LinkCommands:
         rows = links.local_rows(self._broker, self._relay, vhost, not columns, kind)
         return _table(rows, columns or links.COLUMNS)
 
-    async def list_delay_queues(self, only_vhost: Annotated[str, Hint(since=11)] = "") -> Rows:
+    async def list_delay_queues(self, only_vhost: str = "") -> Rows:
         """List the delay queues that this node leads, from which a shovel can take messages."""
         vhosts = self._broker.vhosts
         rows: list[list[object]] = [

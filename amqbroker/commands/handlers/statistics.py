@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Final, final
+from typing import Final, final
 
 import anyio
 import anyio.lowlevel
@@ -18,7 +18,7 @@ from amqbroker.commands.handlers.node import NodeCommands
 from amqbroker.commands.handlers.plaintext import plaintext_nodes
 from amqbroker.commands.handlers.remote_guest import admits_remote_guest
 from amqbroker.commands.recount import current_census
-from amqbroker.commands.registry import Hint, On, Result, Rows
+from amqbroker.commands.registry import On, Result, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
@@ -102,8 +102,8 @@ class Statistics:
         samples: int = 0,
         vhosts: Sequence[str] = (),
         minutes: int = 0,
-        only_vhosts: Annotated[Sequence[str] | None, Hint(since=11)] = None,
-        brief: Annotated[bool, Hint(since=11)] = False,
+        only_vhosts: Sequence[str] | None = None,
+        brief: bool = False,
     ) -> Rows:
         """Return one row with this node's state, counters and recent samples.
 

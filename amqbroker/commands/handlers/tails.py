@@ -21,7 +21,6 @@ from amqbroker.management.errors import (
     check_range,
 )
 from amqbroker.management.lookup import check_short_string, find_vhost
-from amqbroker.releases import TAILS_RELEASE, release_of
 from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.tails import BODY_BYTES_MAX, TAILS_MAX, Tail, Tails
 
@@ -90,14 +89,10 @@ class TailCommands:
     def _read(self, broker: Broker, vhost: str, tail_id: str, take: bool) -> Result:
         host, cluster = find_vhost(broker, vhost), broker.cluster
         tail = self.tails.renew(vhost, tail_id)
+        # `ctl tail` on a node of 0.11 needs `older_nodes` in every row.
         row: Result = {"node": "", "older_nodes": {}, "is_open": tail is not None, "leader": ""}
         if isinstance(cluster, ClusterComponents):
             row["node"] = cluster.name_of(cluster.node_id)
-            row["older_nodes"] = {
-                each.member.name: each.version
-                for each in cluster.nodes.election.neighbours.values()
-                if 0 < release_of(each.version) < TAILS_RELEASE
-            }
         if tail is None or not take:
             return row
         queue = None if tail.is_exchange else host.queues.get(tail.name)

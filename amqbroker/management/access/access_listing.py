@@ -13,11 +13,9 @@ from amqbroker.management.access import users, vhosts
 from amqbroker.management.columns import Column
 from amqbroker.management.listings.listing import ListingSpec, Lookup
 from amqbroker.management.values import to_json
-from amqbroker.releases import PROTECTION_FIELD, VHOST_PROTECTION_RELEASE
+from amqbroker.releases import PROTECTION_FIELD
 
 Item = dict[str, object]
-
-_FIRST_RELEASES: Final = {PROTECTION_FIELD: VHOST_PROTECTION_RELEASE}
 
 
 def _make_listing(
@@ -31,10 +29,7 @@ def _make_listing(
     return ListingSpec(
         name,
         defaults or columns,
-        [
-            Column(each, _column_getter(each), since=_FIRST_RELEASES.get(each, 0))
-            for each in columns
-        ],
+        [Column(each, _column_getter(each)) for each in columns],
         items,
         None if find_by_name is None else {name_column: find_by_name},
         name_column=name_column,

@@ -196,7 +196,7 @@ CONNECTIONS: Final[ListingSpec[Client]] = ListingSpec(
         Column("ssl_protocol", lambda client: "" if client.tls is None else client.tls.version),
         Column("ssl_cipher", lambda client: "" if client.tls is None else client.tls.cipher),
         Column("state", connection_state),
-        Column("blocked_reason", blocked_reason, since=11),
+        Column("blocked_reason", blocked_reason),
         Column("channels", lambda client: len(client.channels)),
         Column("protocol", lambda _client: PROTOCOL),
         Column(

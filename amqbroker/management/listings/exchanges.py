@@ -224,7 +224,7 @@ BINDINGS: Final[ListingSpec[BindingItem]] = ListingSpec(
         Column("routing_key", "key"),
         Column("arguments", "arguments"),
         Column("vhost", "vhost"),
-        Column("properties_key", "properties_key", since=11),
+        Column("properties_key", "properties_key"),
     ),
     _bindings,
     {"destination_name": _bindings_to, "source_name": _bindings_from},

@@ -10,7 +10,6 @@ from amqbroker import testing
 from amqbroker.management.errors import ManagementError
 from amqbroker.transfer import tails
 from tests.support.admin.ctl import invoke, while_tail_waits
-from tests.support.cluster.versions import PREVIOUS_VERSION
 
 QUORUM = {"x-queue-type": "quorum"}
 
@@ -169,22 +168,3 @@ def test_a_tail_covers_all_nodes_and_follows_a_failover(target):
     assert payloads(done) == ["0", "1", "2", "1", "0"], done.stderr
     assert done.stderr.count("gap: node 'node-0' does not answer") == 1
     assert "the gap has ended" in done.stderr
-
-
-@pytest.mark.long
-def test_a_tail_names_the_older_nodes_that_matter():
-    with testing.cluster() as cluster:
-        for node, queue in enumerate(("old", "q")):
-            with channel_of(cluster.urls[node]) as channel:
-                channel.queue_declare(queue, durable=True, arguments=QUORUM)
-        for command in "tail", "read_tail", "close_tail":
-            del cluster._nodes[0].environment.commands._commands[command]
-        for node in 1, 2:
-            for each in cluster._nodes[node].peers.cluster.election.neighbours.values():
-                if each.member.name == "node-0":
-                    each.version = PREVIOUS_VERSION
-        gap = f"gap: node 'node-0' runs the older version {PREVIOUS_VERSION}, so messages that"
-        entry = cluster._nodes[2]
-        assert f"{gap} entered the queue there" in tail(entry, (), "old").stderr
-        assert f"{gap} were routed there" in tail(entry, (), "--exchange", "").stderr
-        assert "node-0" not in tail(entry, (), "q").stderr

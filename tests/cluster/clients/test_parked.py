@@ -23,7 +23,6 @@ from tests.cluster.clients.floods import (
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import has_logged
-from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.interpreted import needs_interpreted
 from tests.support.peer import Peer
 
@@ -343,19 +342,6 @@ def test_a_later_subscriber_gets_none_of_a_dead_subscribers_messages(cluster, bo
     declare_dead(cluster)
     cluster.advance(GRACE_S + 1)
     assert (seen(newcomer), seen(fallback)) == ([], [b"old"] * (bound != "healthy"))
-
-
-@pytest.mark.parametrize("older", "bc")
-def test_an_alternate_exchange_takes_over_at_once_if_a_node_cannot_reroute(cluster, older):
-    run_version(cluster, older, PREVIOUS_VERSION)
-    fallback = subscribe(cluster, "a", name="fallback")
-    declare = Exchange.Declare(exchange="jobs", arguments={"alternate-exchange": "amq.fanout"})
-    fallback.call(declare, Exchange.DeclareOk)
-    subscribe(cluster, exchange="jobs")
-    subscribe(cluster, name="plain", exchange="amq.direct")
-    pause(cluster)
-    queues = broker(cluster, "c").vhosts["/"].queues
-    assert ("q" in queues, "plain" in queues) == (older == "b", True)
 
 
 @pytest.mark.parametrize("is_delayed", [False, True])

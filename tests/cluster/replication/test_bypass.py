@@ -17,7 +17,6 @@ from tests.sim.lag.timed import Publisher, TimedClient, TimedCluster
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import contents
 from tests.support.cluster.replicas import declared
-from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.messages import PERSISTENT
 
 # In simulated time. Beside a frozen leader of another queue, the verdict DELAYED must come first.
@@ -186,17 +185,6 @@ def test_the_entries_of_other_leaders_do_not_delay_a_failover():
     entered = removed.with_bypasses({("e", 1): "c"}, "e")
     assert entered.write_count > removed.write_count
     assert entered.membership_count() == removed.write_count
-
-
-def test_a_cluster_with_an_older_node_waits_for_every_mirror():
-    cluster = Cluster()
-    for node in "cd":
-        run_version(cluster, node, PREVIOUS_VERSION)
-    cluster.late = {("b", "c")}
-    assert not cluster.publish()
-    cluster.late, cluster.hung = set(), {"a"}
-    cluster.advance(2.5)
-    assert (cluster.register.controller, cluster.register.bypasses) == ("a", {})
 
 
 def test_an_older_release_refuses_only_the_register_in_zookeeper_and_only_during_a_bypass():

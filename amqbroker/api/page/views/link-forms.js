@@ -7,10 +7,16 @@ import { review, send } from "../components/review.js";
 import { checkAbsent, checkUnchanged, getVerbatim } from "../lib/api.js";
 import { capitalize } from "../lib/format.js";
 import { display, parseNumber } from "../lib/json.js";
-import { path } from "../lib/paths.js";
+import { decodeName, path } from "../lib/paths.js";
 import { vhostNames } from "./vhosts.js";
 
 export const parameterPath = (component, vhost, name) => `parameters/${path(component, vhost, name)}`;
+
+// Return the virtual host of a displayed URI, if it is one of this broker. `implied` is that of a URI without a path.
+export function localVhost(uri = "", implied = "/") {
+  const [isLocal, vhost] = /^amqps?:\/\/(?:\/(.*))?$/s.exec(uri) ?? [];
+  return isLocal && (vhost ? decodeName(vhost) : implied);
+}
 
 const text = (name, label, options) => ({ name, label, half: true, errors: new RegExp(`\\b${name}\\b`), ...options });
 
@@ -49,7 +55,10 @@ function shovelWarnings(value) {
 export const SHOVEL = {
   component: "shovel",
   noun: "shovel",
-  afterDeletion: "Messages that it has not moved stay in the source queue.",
+  afterDeletion: ({ details }) =>
+    details.src_exchange === undefined
+      ? "Messages that it has not moved stay in the source queue."
+      : "Its queue at the source is deleted too, with the messages that it has not moved.",
   defaults: { "src-uri": "amqp://" },
   spellsOutVhost: true,
   warningsOf: shovelWarnings,
@@ -75,7 +84,7 @@ export const SHOVEL = {
 export const UPSTREAM = {
   component: "federation-upstream",
   noun: "upstream",
-  afterDeletion: "Its links stop, and messages that wait upstream for a federated exchange are discarded.",
+  afterDeletion: () => "Its links stop, and messages that wait upstream for a federated exchange are discarded.",
   fields: [
     uris("uri", "URI", "Separate alternative URIs, such as the nodes of a cluster, with spaces."),
     text("exchange", "Upstream exchange", { placeholder: "Same name as here" }),

@@ -2,14 +2,15 @@
 
 import { confirmAction, dialogButton } from "../components/dialogs.js";
 import { badge, button, card, count, link, muted, stats, status } from "../components/elements.js";
+import { confirmDeletion } from "../components/review.js";
 import { VHOST_COLUMN, actionsColumn, table } from "../components/table.js";
 import { perform } from "../components/toasts.js";
 import { get, hasRole, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { capitalize, duration, number, rate } from "../lib/format.js";
-import { decodeName, path } from "../lib/paths.js";
+import { path } from "../lib/paths.js";
 import { isSelected, scoped } from "../lib/router.js";
-import { SHOVEL, UPSTREAM, linkDialog, parameterPath } from "./link-forms.js";
+import { SHOVEL, UPSTREAM, linkDialog, localVhost, parameterPath } from "./link-forms.js";
 
 // The label and tone of each state.
 const STATES = {
@@ -42,11 +43,9 @@ const optional = (value, format) => (value === null || value === undefined ? mut
 
 const reason = (text) => text && h("small", { class: "link-reason" }, capitalize(text));
 
-// `implied` is the virtual host of a URI without a path.
 function brokerOf(uri, implied) {
-  const [isLocal, vhost] = /^amqps?:\/\/(?:\/(.*))?$/s.exec(uri) ?? [];
-  if (!isLocal) return uri.replace(/^amqps?:\/\//, "");
-  return `Local, virtual host ${vhost ? decodeName(vhost) : implied}`;
+  const vhost = localVhost(uri, implied);
+  return vhost ? `Local, virtual host ${vhost}` : uri.replace(/^amqps?:\/\//, "");
 }
 
 // One end of a link: a queue or an exchange, above the broker that has it.
@@ -102,16 +101,31 @@ const pauseButton = (component, vhost, name, isPaused) =>
 
 const restartButton = (resource) => requestButton("Restart", "DELETE", `${resource}/restart`, "Link restarted.");
 
-const confirmDelete = ({ component, noun, afterDeletion }, { vhost, name }) =>
-  confirmAction({
-    title: `Delete ${noun}`,
-    text: `Delete the ${noun} "${name}"? ${afterDeletion}`,
-    label: "Delete",
-    submit: () => request("DELETE", parameterPath(component, vhost, name)).then(() => `${capitalize(noun)} deleted.`),
-  });
+function confirmDelete({ component, noun, afterDeletion }, row) {
+  const resource = parameterPath(component, row.vhost, row.name);
+  const dialog = { title: `Delete ${noun}`, text: `Delete the ${noun} "${row.name}"? ${afterDeletion(row)}` };
+  const done = () => `${capitalize(noun)} deleted.`;
+  // The plan knows only the messages in this broker.
+  if (row.details?.src_exchange !== undefined && localVhost(row.source_uri)) return confirmDeletion(resource, { ...dialog, done });
+  return confirmAction({ ...dialog, label: "Delete", submit: () => request("DELETE", resource).then(done) });
+}
+
+// A shovel that was copied to another virtual host still reads from the original one.
+function resumeButton({ component }, { vhost, name, source_uri: uri }) {
+  const source = localVhost(uri);
+  if (!source || source === vhost) return pauseButton(component, vhost, name, true);
+  const confirm = () =>
+    confirmAction({
+      title: "Resume shovel",
+      text: `Resume the shovel "${name}"? It takes its messages from the virtual host ${source}, not from ${vhost}.`,
+      label: "Resume",
+      submit: () => request("PUT", `${parameterPath(component, vhost, name)}/resume`).then(() => `Resumed ${name}.`),
+    });
+  return button("Resume", confirm, SMALL);
+}
 
 const parameterButtons = (kind, row, isPaused) => [
-  pauseButton(kind.component, row.vhost, row.name, isPaused),
+  isPaused ? resumeButton(kind, row) : pauseButton(kind.component, row.vhost, row.name, false),
   dialogButton("Edit", () => linkDialog(kind, row), SMALL),
   button("Delete", () => confirmDelete(kind, row), { variant: "small danger" }),
 ];
