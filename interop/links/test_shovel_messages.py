@@ -5,7 +5,7 @@ import time
 import pytest
 
 from interop.links.parameters import pull, push
-from interop.links.sites import numbers
+from interop.links.sites import ALL_PERMISSIONS, check, numbers, until
 
 
 @pytest.mark.parametrize("mode", ["on-confirm", "on-publish", "no-ack"])
@@ -53,14 +53,47 @@ def test_a_shovel_replaces_only_the_configured_exchange_or_key(local, remote, ke
     assert (method.exchange, method.routing_key) == address
 
 
-def test_exchange_source_binds_an_exclusive_queue(local, remote):
+def test_exchange_source_binds_a_queue(local, remote, pair):
     status = pull(local, remote, src_queue=None, src_exchange="amq.topic", src_exchange_key="a.*")
     assert (status["src_exchange"], status["src_exchange_key"]) == ("amq.topic", "a.*")
     remote.publish("b.1", ["no"], "amq.topic")
     remote.publish("a.1", ["yes"], "amq.topic")
     assert local.bodies("out", 1) == ["yes"]
     [queue] = remote.get(f"queues/{remote.vhost}")
-    assert queue["exclusive"]
+    assert queue["exclusive"] == pair.startswith("rabbitmq")
+
+
+@pytest.mark.amqbroker_only
+def test_the_queue_of_an_exchange_source_lasts_as_long_as_the_shovel(local, remote):
+    source = {"src_queue": None, "src_exchange": "amq.topic"}
+    pull(local, remote, **source, src_exchange_key="old")
+    resource = f"parameters/shovel/{local.vhost}/s"
+    check(local.api("PUT", f"{resource}/pause"))
+    local.shovel_in_state("paused")
+    remote.publish("old", ["waiting"], "amq.topic")
+    value = local.get(resource)["value"] | {"src-exchange-key": "new"}
+    local.put("shovel", "s", value)
+    check(local.api("PUT", f"{resource}/resume"))
+    local.shovel_in_state("running")
+    remote.publish("old", ["stale"], "amq.topic")
+    remote.publish("new", ["fresh"], "amq.topic")
+    assert local.bodies("out", 2) == ["waiting", "fresh"]
+    [queue] = remote.get(f"queues/{remote.vhost}")
+    assert queue["arguments"]["x-expires"] > 0
+    check(local.api("DELETE", resource))
+    until(lambda: not remote.get(f"queues/{remote.vhost}"))
+
+
+@pytest.mark.amqbroker_only
+@pytest.mark.parametrize("restricted", ["configure", "write", "read"])
+def test_an_exchange_source_needs_only_generated_names(local, remote, restricted):
+    permissions = ALL_PERMISSIONS | {restricted: r"^amq\.(gen|topic)"}
+    remote.user("", permissions)
+    uri = remote.uri.replace(remote.login, f"{remote.vhost}-0:s3cret")
+    pull(local, remote, src_uri=uri, src_queue=None, src_exchange="amq.topic", src_exchange_key="k")
+    remote.publish("k", ["m"], "amq.topic")
+    assert local.bodies("out", 1) == ["m"]
+    until(lambda: [each["exclusive"] for each in remote.get(f"queues/{remote.vhost}")] == [True])
 
 
 def test_a_shovel_prepends_its_entry_to_x_shovelled(local, remote):
