@@ -28,9 +28,7 @@ const COLUMNS = [
   {
     title: "State",
     cell: (move) => [
-      move.state === "done" && (move.skipped || move.reason)
-        ? status("incomplete", "warning")
-        : status(move.state, TONES[move.state]),
+      move.state === "done" && move.reason ? status("incomplete", "warning") : status(move.state, TONES[move.state]),
       move.skipped > 0 && !move.reason && h("small", {}, "Only a dead letter whose original queue exists can be replayed."),
       [move.reason, move.warning].map((text) => text && h("small", {}, text)),
     ],
