@@ -148,6 +148,12 @@ class JsonReader:
         return match.end()
 
     def _error(self, problem: str, position: int) -> ValueError:
+        if self._text.startswith(("//", "/*", "#"), position):
+            problem = "Comments are not allowed"
+        elif problem.startswith(("Expecting value", "Expecting property")):
+            before = self._text[max(position - 200, 0) : position].rstrip()
+            if before.endswith(",") and self._text.startswith(("]", "}"), position):
+                problem = "Illegal trailing comma"
         return json.JSONDecodeError(problem, self._text, position)
 
 

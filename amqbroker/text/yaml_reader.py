@@ -168,6 +168,9 @@ def _syntax_error(error: Any, text: str, enclosing: Any) -> YamlError:
         problem = TOO_DEEP
     elif text.startswith("\t", mark.index):
         problem = "use spaces instead of tabs"
+    elif (at := text.rfind(":\xa0", max(mark.index - 200, 0), mark.index + 2)) >= 0:
+        line = mark.line + 1 - text.count("\n", at, mark.index)
+        return YamlError(line, "invalid YAML: replace the no-break space after the colon")
     elif enclosing is not None and enclosing.flow_style and line_of(enclosing) <= mark.line:
         problem = f"a bracket on line {line_of(enclosing)} may not be closed: {QUOTE_ADVICE}"
     elif context.endswith(("alias", "anchor", "tag", "node", "token")):

@@ -182,7 +182,9 @@ def previewed_import(page: Page, api: Api) -> None:
     mistyped = {"permissions": [{**access, "user": "reader", "vhost": "/", "read": "^team("}]}
     for text, shown in {
         "": "This file has no definitions.",
-        "{": "Invalid JSON",
+        "{": "invalid JSON",
+        "users:\n  - name: #ann": "line 2: a value is missing",
+        "vhosts:\n  - name: 1.10": "1.10",
         json.dumps(mistyped): 'read: ^team → ""',
     }.items():
         choose_file(page, text)

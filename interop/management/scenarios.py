@@ -419,8 +419,8 @@ def administration(page: Page, _api: Api) -> None:
     page.confirm('Delete the exchange "events" and its bindings?', "Delete")
     page.see("Exchange deleted.")
     page.open("Definitions")
-    with NamedTemporaryFile("w", suffix=".json") as file:
-        file.write('{"vhosts": [{"name": "imported"}]}')
+    with NamedTemporaryFile("w", suffix=".yaml") as file:
+        file.write("vhosts:\n  - name: imported\n")
         file.flush()
         page.press("Import definitions")
         page.field("Definitions file").send_keys(file.name)

@@ -18,6 +18,31 @@ RATE = "1/s"
 COMPANIONS = {"ha-": {"ha-mode": "exactly", "ha-params": 1}}
 
 
+def test_each_export_of_rabbitmq_can_be_applied(amqbroker, rabbitmq, theirs, tmp_path):
+    vhost, queue = theirs.vhost, {"durable": True, "arguments": {"x-queue-type": "quorum"}}
+    limited = {"pattern": "^q", "definition": {"max-length": 5}}
+    for path, body in {
+        f"queues/{vhost}/q": queue,
+        f"exchanges/{vhost}/x": {"type": "topic"},
+        f"policies/{vhost}/p": limited,
+        f"operator-policies/{vhost}/o": limited,
+        f"vhost-limits/{vhost}/max-queues": {"value": 50},
+        f"parameters/federation-upstream/{vhost}/u": {"value": {"uri": theirs.uri}},
+    }.items():
+        check(rabbitmq.api.ask("PUT", path, body))
+    check(rabbitmq.api.ask("POST", f"bindings/{vhost}/e/x/q/q", {"routing_key": "#"}))
+    file = tmp_path / "export.json"
+    exports = {"apply": check(rabbitmq.api.ask("GET", "definitions"))}
+    exports[f"apply/{vhost}"] = check(rabbitmq.api.ask("GET", f"definitions/{vhost}"))
+    # `rabbitmqctl export_definitions` has other fields than the HTTP API.
+    encoded = "rabbit_json:encode(rabbit_definitions:all_definitions())"
+    rabbitmq.process.call(f'file:write_file("{file}", {encoded})')
+    exports["apply?prune=."] = json.loads(file.read_text())
+    for path, export in exports.items():
+        check(amqbroker.api.ask("POST", path, export))
+    assert check(amqbroker.api.ask("GET", f"queues/{vhost}/q"))["type"] == "quorum"
+
+
 def test_rabbitmq_accepts_all_that_a_rollback_keeps(version, amqbroker, rabbitmq, tmp_path):
     use_extensions(amqbroker)
     file = tmp_path / "rollback.json"

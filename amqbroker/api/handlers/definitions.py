@@ -65,7 +65,7 @@ async def import_definitions(api: Api, request: Request) -> Response:
     # As in RabbitMQ, an empty body imports nothing.
     document = (
         {}
-        if request.body in (b"", b"null") and not request.parsed_body
+        if request.body.strip() in (b"", b"null") and not request.parsed_body
         else await definitions_in(request)
     )
     if request.is_from_web_ui() and not any(map(document.get, SECTIONS)):

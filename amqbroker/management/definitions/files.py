@@ -10,8 +10,9 @@ from amqbroker.text.decoding import Steps, decode_text, finish
 from amqbroker.text.json_reader import JsonReader, check_surrogates, read_if_valid
 
 DEFINITIONS_BYTES_MAX: Final = 128 * 1024 * 1024
-# YAML may begin with a brace too, but its keys rarely have quotes.
-_JSON_START: Final = re.compile(r'\s*+(?:\[|\{\s*+(?:["}]|\Z))')
+# YAML may begin with a brace too, but its keys rarely have quotes. Only JSON's parser can explain
+# that it takes no comments.
+_JSON_START: Final = re.compile(r'\s*+(?:\[|/[/*]|\{\s*+(?:["}]|\Z))')
 _START_BYTES: Final = 4096
 
 

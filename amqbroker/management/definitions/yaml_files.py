@@ -28,6 +28,8 @@ _FLAGS: Final = yaml.SafeLoader.bool_values
 _NULLS: Final = ("null", "Null", "NULL", "~")
 # What follows a text whose end may have become a comment, as in `key: orders. #` or `Team #1`.
 _CUT_BY_COMMENT: Final = re.compile(r" #\S|[ \t]+#[ \t]*(?:[\r\n]|\Z)")
+# A no-break space at either end, or a typographic quote, as in text that is copied from a web page.
+_PASTED: Final = re.compile("^[\xa0\u2018\u201c\u201e]|\xa0$")
 _CUT_BY_COMMA: Final = re.compile(r",0[0-9][0-9]")
 # A text that no YAML parser takes for anything else, unless it is a flag or a null.
 _PLAIN: Final = re.compile(r"[A-Za-z_/][A-Za-z0-9_./-]*")
@@ -52,6 +54,7 @@ class DefinitionsReader(YamlReader[object]):
         return items
 
     def key(self, event: Any) -> str:
+        _check_pasted(event)
         return str(event.value if event.tag is None else _tagged(event))
 
     def scalar(self, event: Any, path: Path) -> object:
@@ -67,6 +70,7 @@ class DefinitionsReader(YamlReader[object]):
             )
         if event.style:
             return text
+        _check_pasted(event)
         kind = _kind_at(path)
         if text in _NULLS and (kind is TEXT or text != "null"):
             reason = "a value may mean nothing, or be a text: omit the key, or put it in quotes"
@@ -84,6 +88,12 @@ class DefinitionsReader(YamlReader[object]):
                 "with # and a space",
             )
         return text
+
+
+def _check_pasted(event: Any) -> None:
+    if not event.value.isascii() and not event.style and _PASTED.search(event.value):
+        reason = "replace the no-break space or typographic quote, or put the value in plain quotes"
+        raise YamlError(line_of(event), reason)
 
 
 def _check_tag(event: Any, *allowed: str) -> None:
