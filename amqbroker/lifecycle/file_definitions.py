@@ -31,14 +31,11 @@ from amqbroker.management.access import file_edits
 from amqbroker.management.access.file_edits import PASSWORD, USER, Fields, Positions
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings import kinds
-from amqbroker.releases import release_of
 from amqbroker.server.loop.runner import Runner
 from amqbroker.store.journal.local_records import local_key, write_local_record
 from amqbroker.wire.tables import decode_table
 
 RECORD_NAME: Final = "file"
-# The first release that keeps the record.
-RECORD_RELEASE: Final = 7
 RETRY_S: Final = 2.0
 CONTROLLER_TIMEOUT_S: Final = 15.0
 RECORD_TIMEOUT_S: Final = 5.0
@@ -65,9 +62,6 @@ class FileDefinitions:
         self._unfinished: dict[str, list[str]] = {}
         self._record_position = 0
         self.first_attempt = anyio.Event()
-        if _last_release(election) < RECORD_RELEASE and self._last_read():
-            # After a rollback, the record misses what the older release has read.
-            write_local_record(self._broker.journal, RECORD_NAME, None)
         self._broker.alarms.checks.append(self._conditions)
         commands.add(On.CONTROLLER, self.apply_file_edits)
 
@@ -202,13 +196,6 @@ class FileDefinitions:
             self._record_position = self._runner.administer(
                 lambda broker: write_local_record(broker.journal, RECORD_NAME, value)
             )
-
-
-def _last_release(election: Election) -> int:
-    """Return the release with which this node was last a member."""
-    known = [] if election.saved_register is None else election.saved_register.known_nodes()
-    own = (release_of(each.version) for each in known if each.id == election.own_member.id)
-    return next(own, 0) or RECORD_RELEASE
 
 
 def _postponed(cause: str) -> dict[str, list[str]]:

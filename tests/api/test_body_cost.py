@@ -79,3 +79,10 @@ def test_the_estimate_covers_what_the_parser_takes(item):
     finally:
         tracemalloc.stop()
     assert not is_accepted(body, peak * 9 // 10, is_definitions=True)
+
+
+@pytest.mark.usefixtures("small_limits")
+def test_yaml_is_accepted_if_it_fits_into_memory():
+    body = b"queues:\n" + b"- name: q\n" * 10_000
+    assert is_accepted(body, is_definitions=True)
+    assert not is_accepted(body, 20 * len(body), is_definitions=True)

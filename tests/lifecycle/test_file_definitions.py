@@ -11,13 +11,11 @@ from collections import defaultdict
 from copy import deepcopy
 from functools import cache
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
 from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.config.hashes import stored_hash
-from amqbroker.lifecycle.file_definitions import _last_release
 from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.testing import broker
 from tests.support.cluster.processes import SECRET, run
@@ -234,12 +232,3 @@ def test_a_node_records_its_file_before_it_is_ready(cluster, tmp_path, monkeypat
     with broker(data_dir=tmp_path / "a", cluster=settings, users=section(FIRST)):
         journal = b"".join(path.read_bytes() for path in (tmp_path / "a").glob("journal-*"))
     assert b'["user", "bob"]' in journal
-
-
-@pytest.mark.parametrize(
-    ("own", "other", "release"), [("0.6.0", "0.7.0", 6), ("0.7.0", "0.6.0", 7)]
-)
-def test_a_rollback_is_recognized_by_the_nodes_own_last_release(own, other, release):
-    members = [SimpleNamespace(id="b", version=other), SimpleNamespace(id="a", version=own)]
-    register = SimpleNamespace(known_nodes=lambda: members)
-    assert _last_release(SimpleNamespace(saved_register=register, own_member=members[1])) == release

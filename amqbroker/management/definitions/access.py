@@ -25,7 +25,7 @@ from amqbroker.config.hashes import check_hash, is_argon2, stored_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import policy_changes
 from amqbroker.core.names import queue_resource
-from amqbroker.core.older_nodes import first_unsupported_feature, unsupported_reason
+from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management import parameters
 from amqbroker.management.access import users, vhosts
@@ -62,7 +62,7 @@ from amqbroker.queues.rules.policies import ALL, APPLY_TO, EXCHANGES, Policies, 
 from amqbroker.queues.states import held_count
 from amqbroker.queues.types import type_named
 from amqbroker.rabbitmq_versions import NEWEST_VERSION
-from amqbroker.releases import PROTECTION_FIELD, VHOST_PROTECTION_RELEASE
+from amqbroker.releases import PROTECTION_FIELD
 from amqbroker.text.patterns import Pattern, PatternError
 from amqbroker.text.spelling import did_you_mean
 
@@ -133,14 +133,7 @@ class AccessChecker:
 
     def _read_protection(self, reader: EntryReader) -> bool | None:
         """Return whether to protect a virtual host from deletion, or None to leave it as it is."""
-        if PROTECTION_FIELD not in reader.item:
-            return None
-        is_protected = reader.flag(PROTECTION_FIELD, False)
-        reason = unsupported_reason(self._broker.cluster, VHOST_PROTECTION_RELEASE)
-        if is_protected and reason:
-            self._plan.add_note(reader, f"{PROTECTION_FIELD} is skipped: {reason}")
-            return None
-        return is_protected
+        return reader.flag(PROTECTION_FIELD, False) if PROTECTION_FIELD in reader.item else None
 
     # Users.
 
