@@ -145,6 +145,8 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     _statistic("deduplicated", "deduplicated", integer("The duplicates that were dropped.")),
     _statistic("ledger", "ledger", reference("Ledger"), is_individual=True),
     *STREAM_COLUMNS,
+    # A node of 0.11 may ask for this column, and takes a refusal to mean that the queues are down.
+    _unlisted("messages_grouped", "blocked.count"),
     _statistic("messages_dlx", "dead_lettering.count", _DLX),
     _statistic("message_bytes_dlx", "dead_lettering.body_bytes", _DLX),
     _statistic(

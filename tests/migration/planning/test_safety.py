@@ -31,6 +31,7 @@ SET = UPSTREAM | {"component": "federation-upstream-set", "value": [{"upstream":
 STREAM = {"q": QueueState("stream")}
 RANDOM = {"vhost": "/", "name": "e", "type": "x-random"}
 DIRECT = RANDOM | {"type": "direct"}
+SHOVELS_OWN = QueueState(arguments={"x-internal-purpose": "shovel"})
 FROM_QUEUE, FROM_EXCHANGE = {"src-queue": "q"}, {"src-exchange": "e"}
 REMOTE = {"src-uri": "amqp://site"}
 DEAD_LETTERS = {"vhost": "/", "pattern": "", "definition": {"dead-letter-exchange": "e"}}
@@ -89,6 +90,7 @@ def refused_runs(
         {"queues": {"q": EXCLUSIVE}, "bound_to": "celeryev"},
         {"queues": {"q": EXCLUSIVE}, "bound_to": "reply.celery.pidbox"},
         {"queues": {"amq.gen-1": EXCLUSIVE}, "bound_to": "e", "shovel": FROM_EXCHANGE},
+        {"queues": {"shovel.s.1": SHOVELS_OWN}, "bound_to": "e", "shovel": FROM_EXCHANGE},
         {"queues": STREAM, "shovel": FROM_QUEUE},
         {"shovel": FROM_QUEUE | REMOTE, "vhost": "/"},
         {"queues": {"1.reply.celery.pidbox": EXCLUSIVE}},
@@ -139,6 +141,7 @@ def test_follow_is_refused_if_switching_under_traffic_could_lose_messages(estate
     "estate",
     [
         {"queues": {"q": EXCLUSIVE}},
+        {"queues": {"shovel.s.1": SHOVELS_OWN}, "bound_to": "e"},
         {"queues": {"q": QueueState(is_auto_delete=True, is_durable=False)}},
         {"queues": {"q": QueueState(is_auto_delete=True)}, "bound_to": "e"},
         {"queues": {"q": QueueState(is_auto_delete=True, are_consumers_known=False)}},
