@@ -30,6 +30,7 @@ UNRECORDED: Final = frozenset(
         *("count_messages", "search_delay_queue", "search_messages", "search_queue"),
         *("resume_move", "take_from_delay_queue", "plan_rebalance", "rebalance_status"),
         *("read_tail", "close_tail", "export_batch", "import_batch", "backup_progress"),
+        "await_stored_messages",
     )
 )
 # The commands that are no events, because the commands that they run are.

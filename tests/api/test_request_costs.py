@@ -80,6 +80,7 @@ SKIPPED = {
     "shutdown": "it ends the broker",
     "drain": "it closes all connections",
     "close_all_connections": "it closes all connections",
+    "await_stored_messages": "it waits for a change_queue, which includes its work",
     "backup": "it copies all data",
     "reload": "it compares all definitions with the file",
 }

@@ -1,12 +1,15 @@
-"""A queue that becomes a quorum queue on a single broker keeps its transient messages."""
+"""A queue that becomes a quorum queue keeps its transient messages."""
 
 from contextlib import closing
 from random import Random
 
 import pytest
 
+from amqbroker import testing
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.replication.transient_messages import SYNC_BYTES
+from tests.model.cluster.nodes import Cluster
 from tests.model.node import Node
 from tests.support.cases import nightly_after
 from tests.support.links.sites import numbers
@@ -94,3 +97,47 @@ def test_a_backlog_that_needs_several_batches_survives(node, is_awaited):
         node.memory_node.run()
         node.memory_node.restart(clean=False)
     assert open_channel(node).declare_queue("q", passive=True).message_count == 40
+
+
+@pytest.fixture
+def cluster():
+    """Return a cluster with a large transient backlog in `q`, whose only replica is on `leader`."""
+    with closing(Cluster(Random(1), copies=1, pages=False)) as cluster:
+        network = cluster.network
+        cluster.leader = next(x for x in network.up() if x.broker is not network.administered)
+        peer = Peer(cluster.leader.transport())
+        peer.handshake()
+        ch = peer.open_channel()
+        ch.declare_queue("q", durable=True)
+        ch.fill("q", *[bytes(4 * SYNC_BYTES)] * 40)
+        assert network.queue("q").leader == cluster.leader.name
+        yield cluster
+
+
+@pytest.mark.long
+def test_the_command_waits_for_a_leader_that_is_not_the_controller(cluster):
+    cluster.ctl("change_queue", name="q", arguments=QUORUM)
+    broker = cluster.leader.broker
+    assert broker.vhosts["/"].queues["q"].line.stores_transient
+    assert not broker.transient_storage.queues
+    assert broker.is_durable(broker.journal.barrier_position())
+
+
+@pytest.mark.long
+def test_the_command_fails_if_the_leader_does_not_answer():
+    with testing.cluster() as nodes:
+        threads = nodes._nodes
+        number = next(n for n, x in threads.items() if x.runner.node.broker.cluster.is_controller())
+        other = (number + 1) % len(threads)
+        entry, leader = threads[number], threads[other]
+
+        def run(node, command, **arguments):
+            arguments |= {"vhost": "/", "name": "q"}
+            return node.run(lambda: node.environment.commands.run(command, arguments))
+
+        policy = {"pattern": "", "definition": {"ha-mode": "exactly", "ha-params": 1}}
+        run(entry, "set_policy", **policy)
+        run(leader, "declare_queue")
+        nodes.stop(other)
+        with pytest.raises(ManagementError, match="is changed, but may not have stored"):
+            run(entry, "change_queue", arguments=QUORUM)

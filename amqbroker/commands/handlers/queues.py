@@ -51,6 +51,7 @@ from amqbroker.management.search.walk import Search
 from amqbroker.management.session import Session
 from amqbroker.management.streams import find_stream
 from amqbroker.message import Message
+from amqbroker.queue_options import QUORUM
 from amqbroker.queues import states
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.server.loop.runner import Runner
@@ -60,6 +61,8 @@ from amqbroker.server.loop.time_slices import TimeSlices, drained
 MESSAGES_MAX: Final = 10_000
 # The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
+# The time for which a queue's leader waits to learn of a change that the controller has made.
+CHANGE_TIMEOUT_S: Final = 20.0
 # A peek into a stream ends early once it has read bodies of this total size.
 STREAM_PEEK_BYTES_MAX: Final = 64 * 1024 * 1024
 _READY_MESSAGES: Final = parse_selection({"state": [READY]})
@@ -74,6 +77,7 @@ class QueueCommands:
 
     def __init__(self, runner: Runner, commands: Commands, memory: BodyMemory) -> None:
         self._runner = runner
+        self._commands = commands
         self._memory = memory
         add_list_command(commands, runner, On.ALL_NODES, QUEUES)
         add_queue_values_command(commands, runner)
@@ -87,6 +91,7 @@ class QueueCommands:
         commands.add(On.CONTROLLER, self.pause_queue, subject=Subject.QUEUE)
         commands.add(On.CONTROLLER, self.resume_queue, subject=Subject.QUEUE)
         commands.add(On.CONTROLLER, self.change_queue, subject=Subject.QUEUE)
+        commands.add(On.LEADER, self.await_stored_messages)
         commands.add(On.LEADER, self.delete_queue)
         commands.add(On.ALL_NODES, self.close_connection)
         commands.add(On.ALL_NODES, self.close_all_connections)
@@ -143,6 +148,26 @@ class QueueCommands:
             )
 
         await self._runner.wait_durable(await self._runner.administer_across_turns(change))
+        if arguments.get("x-queue-type") == QUORUM:
+            try:
+                await self._commands.run("await_stored_messages", {"vhost": vhost, "name": name})
+            except ManagementError as error:
+                # A leader that runs 0.11 lacks the command. No other refusal is final.
+                if error.code != REFUSED or error.retryable:
+                    text = f"queue '{name}' is changed, but may not have stored its messages"
+                    raise ManagementError(FAILED, f"{text}: {error.text}") from None
+        return {}
+
+    async def await_stored_messages(self, vhost: str, name: str) -> Result:
+        """Wait until a queue that has become a quorum queue has stored its transient messages."""
+        queue = actions.find_queue(self._runner.node.broker, vhost, name)
+        # The leader may apply the change later than the controller.
+        with anyio.move_on_after(CHANGE_TIMEOUT_S):
+            while not queue.line.stores_transient:
+                await self._runner.wait_turn()
+        if not queue.line.stores_transient:
+            raise ManagementError(FAILED, "its leader does not regard it as a quorum queue")
+        actions.check_is_leader(queue)
         await wait_for_stored_messages(self._runner)
         return {}
 
