@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.bench.connections import BenchError, Connection
 from amqbroker.bench.traffic import Arrivals, Consumer, Meter, Publisher
+from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
 from amqbroker.transfer.relay.scripts import Script, check_queue
-from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE, Peer
+from amqbroker.transfer.relay.spec import Peer
 from amqbroker.transfer.relay.traffic import OUTBOX_BYTES_MAX, Traffic
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.wire import methods as m

@@ -20,6 +20,9 @@ REPLY_PREFIX: Final = REPLY_QUEUE + "."
 # key starts at byte 2, after the two length bytes.
 REPLY_PREFIX_BYTES: Final = REPLY_PREFIX.encode()
 REPLY_KEY_OFFSET: Final = 2 + len(REPLY_PREFIX_BYTES)
+# The argument that marks the exchanges and queues that links declare for their own use.
+INTERNAL_PURPOSE: Final = "x-internal-purpose"
+SHOVEL_PURPOSE: Final = "shovel"
 
 
 def generate_name(prefix: str, random: Random) -> str:

@@ -25,6 +25,7 @@ from amqbroker.core.definitions.cluster_name import (
 from amqbroker.core.definitions.encoding import FILE_EDITS_PARAMETER
 from amqbroker.core.definitions.parameters import Parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
@@ -33,7 +34,7 @@ from amqbroker.runtime import log
 from amqbroker.text.json_reader import is_deeper
 from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
-from amqbroker.transfer.link_ends import hand_over_queue
+from amqbroker.transfer.link_ends import check_new_author, hand_over_queue
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.rights import check_uri, is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import InvalidLinkError
@@ -180,11 +181,17 @@ def _check_identity(component: str, name: str) -> None:
 def _store(
     broker: Broker, vhost: VirtualHost, component: str, name: str, parameter: Parameter
 ) -> int:
+    try:
+        check_new_author(broker, vhost, component, name, parameter)
+    except AmqpError as error:
+        text = f"{component} '{name}' keeps messages for another user: {error.reply_text}"
+        raise ManagementError(BAD_ARGUMENT, text) from None
     if component == UPSTREAM and not parameter.is_paused:
         _ensure_unique_cluster_name(broker)
     old = vhost.parameters.get((component, name))
     if old is not None:
         parameter.token, parameter.progress = old.token, old.progress
+        parameter.generated_queues = old.generated_queues
     parameter.token = parameter.token or broker.random.randbytes(8).hex()
     hand_over_queue(broker, vhost, component, name, parameter)
     vhost.parameters[(component, name)] = parameter

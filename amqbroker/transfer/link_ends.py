@@ -6,11 +6,13 @@ import json
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from amqbroker.auth import permissions
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE
 from amqbroker.transfer.federation.upstreams import UPSTREAM, parse_upstream
+from amqbroker.transfer.relay.rights import is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import InvalidLinkError, LinkId
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.transfer.shovels.own_queue import SHOVEL, is_shovel_queue, own_queue_name
@@ -84,6 +86,29 @@ def _shovel_objects(link: LinkId, settings: ShovelSettings) -> list[LinkObject]:
 
 def _local_vhosts(uris: tuple[Uri, ...]) -> list[str]:
     return list(dict.fromkeys(uri.vhost for uri in uris if uri.is_local))
+
+
+def check_new_author(
+    broker: Broker, vhost: VirtualHost, component: str, name: str, new: Parameter
+) -> None:
+    """Raise 403 if `new` would give its author a shovel's queue with messages that are not theirs.
+
+    A link needs no permission for its OWN queue, so the author must be able to read that queue, or
+    everything that it has been bound to.
+    """
+    old = vhost.parameters.get((component, name))
+    if old is None or is_administrator(new.author) or is_same_user(old.author, new.author):
+        return
+    user, read = broker.authenticators.find_user(new.author), permissions.READ
+    for each in link_objects(vhost.name, component, name, json.loads(new.text)):
+        home = broker.vhosts.get(each.vhost)
+        if user is None or each.role != OWN or home is None or each.name not in home.queues:
+            continue
+        if not user.has_permission(read, permissions.QUEUE, each.name, home.name):
+            bindings = [*old.former_bindings, _binding_of(name, json.loads(old.text))]
+            for exchange, key in filter(None, bindings):
+                user.check(read, permissions.EXCHANGE, exchange, home.name)
+                user.check_topic(read, exchange, key, home.name)
 
 
 def hand_over_queue(

@@ -85,15 +85,32 @@ def test_the_queue_of_an_exchange_source_lasts_as_long_as_the_shovel(local, remo
 
 
 @pytest.mark.amqbroker_only
-@pytest.mark.parametrize("restricted", ["configure", "write", "read"])
+@pytest.mark.parametrize("restricted", ["configure", "write", "read", "configure write read"])
 def test_an_exchange_source_needs_only_generated_names(local, remote, restricted):
-    permissions = ALL_PERMISSIONS | {restricted: r"^amq\.(gen|topic)"}
+    permissions = ALL_PERMISSIONS | {
+        each: r"^amq\.gen.*" + (r"|^amq\.topic$" if each == "read" else "")
+        for each in restricted.split()
+    }
     remote.user("", permissions)
     uri = remote.uri.replace(remote.login, f"{remote.vhost}-0:s3cret")
     pull(local, remote, src_uri=uri, src_queue=None, src_exchange="amq.topic", src_exchange_key="k")
+    resource = f"parameters/shovel/{local.vhost}/s"
+    check(local.api("PUT", f"{resource}/pause"))
+    local.shovel_in_state("paused")
     remote.publish("k", ["m"], "amq.topic")
+    check(local.api("PUT", f"{resource}/resume"))
     assert local.bodies("out", 1) == ["m"]
-    until(lambda: [each["exclusive"] for each in remote.get(f"queues/{remote.vhost}")] == [True])
+    until(lambda: len(remote.get(f"queues/{remote.vhost}")) == 1)
+    [queue] = remote.get(f"queues/{remote.vhost}")
+    assert (queue["name"][:7], queue["durable"], queue["exclusive"]) == ("amq.gen", True, False)
+    assert queue["arguments"]["x-expires"] > 0
+    # A queue that has expired is replaced.
+    check(remote.api("DELETE", f"queues/{remote.vhost}/{queue['name']}"))
+    until(lambda: remote.get(f"exchanges/{remote.vhost}/amq.topic/bindings/source"))
+    remote.publish("k", ["n"], "amq.topic")
+    assert local.bodies("out", 1) == ["n"]
+    check(local.api("DELETE", resource))
+    until(lambda: not remote.get(f"queues/{remote.vhost}"))
 
 
 def test_a_shovel_prepends_its_entry_to_x_shovelled(local, remote):

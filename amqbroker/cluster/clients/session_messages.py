@@ -91,8 +91,10 @@ class RemoteSessions(SessionsApi):
         user: str,
         vhost: str,
         hello: ClientHello | None,
+        own_queue: str,
     ) -> None:
         session = OpenSession(client_id, name, host, user, vhost)
+        session.own_queue = own_queue
         if hello is not None:
             session.describe_client(hello)
         self._nodes.send(node, protocol.SESSION, session.pack())
@@ -250,6 +252,7 @@ class RemoteSessions(SessionsApi):
             return
         if proxy.hello is not None:
             proxy.hello.consumer_cancel_notify = session.consumer_cancel_notify
+        proxy.own_queue = session.own_queue
         self._proxies.setdefault(node, {})[client_id] = proxy
 
     def _refuse_if_external(self, node: str, client_id: int, qualified_name: str) -> None:

@@ -27,8 +27,9 @@ class Parameter:
 
     `token` is random, and distinguishes the parameter from one with the same name in another
     cluster or at another time. `progress` is written by its link (transfer/relay/progress.py).
-    `former_bindings` has the exchanges and keys that a shovel has read before. All three outlast
-    changes of the value, and are not exported.
+    `former_bindings` has the exchanges and keys that a shovel has read before, and
+    `generated_queues` the server-named queues that it has declared in other brokers. All four
+    outlast changes of the value, and are not exported.
     """
 
     def __init__(
@@ -41,13 +42,16 @@ class Parameter:
         self.token = ""
         self.progress: Table = {}
         self.former_bindings: tuple[tuple[str, str], ...] = ()
+        self.generated_queues: tuple[str, ...] = ()
         # What the link engine has derived from the value, which is expensive to parse.
         self.parsed: object = None
 
     def differs_only_in_progress(self, other: Parameter) -> bool:
         """Return whether both parameters define the same links."""
         return (self.text, self.author, self.token) == (other.text, other.author, other.token) and (
-            self.is_paused == other.is_paused and self.is_legacy == other.is_legacy
+            self.is_paused == other.is_paused
+            and self.is_legacy == other.is_legacy
+            and self.generated_queues == other.generated_queues
         )
 
     def encode(self) -> bytes:
@@ -61,6 +65,8 @@ class Parameter:
             table[REQUIRED_RELEASE_FIELD] = LINKS_RELEASE
         if self.former_bindings:
             table["former_bindings"] = json.dumps(self.former_bindings)
+        if self.generated_queues:
+            table["generated_queues"] = json.dumps(self.generated_queues)
         return encode(table)
 
 
@@ -78,6 +84,7 @@ def read_parameter(table: Table) -> Parameter:
         parameter.progress = progress
     former = json.loads(str(table.get("former_bindings", "[]")))
     parameter.former_bindings = tuple([(exchange, key) for exchange, key in former])
+    parameter.generated_queues = tuple(json.loads(str(table.get("generated_queues", "[]"))))
     return parameter
 
 

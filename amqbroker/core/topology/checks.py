@@ -127,10 +127,11 @@ def check_new_queue(
     exclusive: bool,
     auto_delete: bool,
     arguments: Table,
+    is_own: bool = False,
 ) -> None:
     """Raise 406 if the declaration is invalid, or 403 if the user lacks a required permission."""
     resource = queue_resource(name, vhost.name)
-    check_dead_letter_exchange(user, vhost.name, name, arguments)
+    check_dead_letter_exchange(user, vhost.name, name, arguments, is_own)
     check_queue_arguments(resource, arguments)
     check_arguments(cluster, resource, arguments)
     invalid = type_of(arguments).invalid_property(durable, exclusive, auto_delete)
@@ -147,11 +148,13 @@ def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
         )
 
 
-def check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Table) -> None:
+def check_dead_letter_exchange(
+    user: User, vhost: str, name: str, arguments: Table, is_own: bool = False
+) -> None:
     """Validate the `x-dead-letter-exchange` argument, if present.
 
     The value must be a string. The user needs read permission on the queue and write permission on
-    the dead-letter exchange.
+    the dead-letter exchange. A shovel may always read the queue that `is_own`.
     """
     if "x-dead-letter-exchange" not in arguments:
         return
@@ -161,7 +164,8 @@ def check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Tab
             f"invalid type '{field_type(exchange)}' for arg 'x-dead-letter-exchange' "
             f"in {queue_resource(name, vhost)}"
         )
-    user.check(READ, QUEUE, name, vhost)
+    if not is_own:
+        user.check(READ, QUEUE, name, vhost)
     user.check(WRITE, EXCHANGE, exchange, vhost)
 
 

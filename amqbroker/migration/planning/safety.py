@@ -14,6 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.management.access.vhosts import MAX_CONNECTIONS
 from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.management.parameters import VHOST_LIMITS
@@ -48,7 +49,7 @@ from amqbroker.migration.planning.plan import Plan
 from amqbroker.queues.frameworks import CELERY_DELAY_PREFIX
 from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
-from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE, InvalidLinkError
+from amqbroker.transfer.relay.spec import InvalidLinkError
 
 LIVE: Final = "live"
 OFFLINE: Final = "offline"

@@ -11,7 +11,7 @@ from amqbroker.auth.permissions import CONFIGURE, EXCHANGE, QUEUE, READ, WRITE
 from amqbroker.auth.tokens import OAUTH
 from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, LINK_USER
 from amqbroker.core.cluster_api import Redirect, is_stranded
-from amqbroker.core.names import exchange_resource, queue_resource
+from amqbroker.core.names import INTERNAL_PURPOSE, SHOVEL_PURPOSE, exchange_resource, queue_resource
 from amqbroker.errors import AmqpError, access_refused, resource_locked
 from amqbroker.exchanges.base import QUEUE as QUEUE_DESTINATION
 from amqbroker.exchanges.base import Destination, Exchange
@@ -36,6 +36,7 @@ __all__ = [
     "check_owner",
     "check_topic",
     "has_lost_access",
+    "is_own_queue",
     "locked_error",
     "may_still_consume",
 ]
@@ -43,7 +44,16 @@ __all__ = [
 
 def check(client: Client, permission: str, kind: str, name: str) -> None:
     """Raise 403 unless the client's user has this permission on this resource."""
-    client.user.check(permission, kind, name, client.vhost_name)
+    if kind != QUEUE or not is_own_queue(client, name):
+        client.user.check(permission, kind, name, client.vhost_name)
+
+
+def is_own_queue(client: Client, name: str) -> bool:
+    """Return whether the client is a shovel with this queue, and nobody else has taken the name."""
+    if not client.own_queue or name != client.own_queue or client.vhost is None:
+        return False
+    queue = client.vhost.queues.get(name)
+    return queue is None or queue.arguments.get(INTERNAL_PURPOSE) == SHOVEL_PURPOSE
 
 
 def check_topic(client: Client, permission: str, exchange: Exchange | None, key: str) -> None:
@@ -92,11 +102,11 @@ def may_still_consume(client: Client, vhost: VirtualHost, queue: Queue) -> bool:
 
 
 def check_own_bindings(client: Client, vhost: VirtualHost, queue: Queue) -> None:
-    """Raise 403 if an internal user's exclusive queue has a binding that is no longer allowed.
+    """Raise 403 if an internal user's exclusive or shovel queue has a forbidden binding.
 
-    Only the owner can bind such a queue. The bindings of other queues belong to no user.
+    Only the owner binds such a queue. The bindings of other queues belong to no user.
     """
-    if queue.owner == 0 or client.user.source != INTERNAL:
+    if (queue.owner == 0 and queue.name != client.own_queue) or client.user.source != INTERNAL:
         return
     for source in vhost.sources_of(queue):
         check(client, READ, EXCHANGE, source.name)

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.core.topology.partition_homes import HOMES_KEY
 from amqbroker.errors import COMMAND_INVALID, NOT_FOUND, PRECONDITION_FAILED
 from amqbroker.exchanges.base import Exchange
@@ -41,7 +42,6 @@ from amqbroker.transfer.federation.specs import (
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_exchange, ensure_queue
 from amqbroker.transfer.relay.spec import (
-    INTERNAL_PURPOSE,
     REBIND_INTERVAL_S,
     LinkDriver,
     LinkSpec,

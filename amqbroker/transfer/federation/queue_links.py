@@ -17,6 +17,7 @@ from typing import ClassVar, Final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.core.topology.partition_homes import HOME_ARGUMENT, home_of
 from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT
 from amqbroker.errors import NOT_FOUND
@@ -30,7 +31,7 @@ from amqbroker.transfer.federation.rewriters import HomeRewriter, QueueRewriter
 from amqbroker.transfer.federation.specs import QUEUE, FederationSpec
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_queue
-from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE, LinkDriver, Peer, Subscription
+from amqbroker.transfer.relay.spec import LinkDriver, Peer, Subscription
 
 LINK_PRIORITY: Final = -1
 

@@ -10,7 +10,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.local import Disconnect, LocalTransport
 from amqbroker.transfer.relay.rights import check_uri, is_administrator
-from amqbroker.transfer.relay.spec import InvalidLinkError, LinkSpec
+from amqbroker.transfer.relay.spec import InvalidLinkError, LinkSpec, has_older_nodes
 from amqbroker.transfer.relay.window import Window
 from amqbroker.wire.frames import BODY_SIZE_MAX
 
@@ -93,6 +93,8 @@ class End:
                 self._local = LocalTransport(
                     broker, connection, link.author, target, self._transports.disconnect
                 )
+                if self._is_source and not has_older_nodes(broker):
+                    self._local.client.own_queue = link.local_own_queue
                 self._transports.local_clients[self._local.client.id] = self._wake
             elif not is_administrator(link.author):
                 check_uri(broker, uri, link.author)

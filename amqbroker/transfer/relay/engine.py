@@ -29,7 +29,13 @@ from amqbroker.transfer.relay.local import Disconnect
 from amqbroker.transfer.relay.progress import saved_progress
 from amqbroker.transfer.relay.rights import LinkAuthenticator
 from amqbroker.transfer.relay.scan import DefinitionScan
-from amqbroker.transfer.relay.spec import LinkId, LinkProvider, LinkSpec, local_queue
+from amqbroker.transfer.relay.spec import (
+    LinkId,
+    LinkProvider,
+    LinkSpec,
+    has_older_nodes,
+    local_queue,
+)
 from amqbroker.transfer.relay.status import PAUSED, LinkStatus, idle_status
 from amqbroker.transfer.relay.stream_detection import reads_local_stream
 
@@ -153,7 +159,10 @@ class Relay:
         )
         reads_stream = spec.has_stream_offset or reads_local_stream(self._broker, spec)
         saves_progress = spec.is_temporary or (reads_stream and spec.progress_key)
-        return cluster.controller() if queue is None or saves_progress else queue.leader
+        # All nodes must agree, and an older one leaves such a link to the queue's leader.
+        saves_name = spec.may_generate_queue and not has_older_nodes(self._broker)
+        is_controllers = saves_progress or saves_name
+        return cluster.controller() if queue is None or is_controllers else queue.leader
 
     def restart(self, link_id: LinkId) -> bool:
         """Stop a link and start it again. Return False if it does not run on this node."""

@@ -29,8 +29,8 @@ DEFAULT_PREFETCH_COUNT: Final = 1000
 DEFAULT_RECONNECT_DELAY_S: Final = 5.0
 # The interval at which a link binds again, in case its source exchange has been recreated.
 REBIND_INTERVAL_S: Final = 5.0
-# The argument that marks the exchanges and queues that links declare for their own use.
-INTERNAL_PURPOSE: Final = "x-internal-purpose"
+# The first release in which a shovel's queue outlasts its connection.
+OWN_QUEUE_RELEASE: Final = 12
 
 
 class LinkId(Struct, frozen=True, order=True):
@@ -63,6 +63,11 @@ def local_queue(broker: Broker, end: EndSpec) -> Queue | None:
     uri = end.uris[0]
     vhost = broker.vhosts.get(uri.vhost) if uri.is_local else None
     return None if vhost is None else vhost.queues.get(end.queue)
+
+
+def has_older_nodes(broker: Broker) -> bool:
+    """Return whether a node of the cluster may know nothing of shovels' own queues."""
+    return broker.cluster is not None and broker.cluster.why_too_old(OWN_QUEUE_RELEASE) != ""
 
 
 class LinkSpec(Struct, frozen=True, kw_only=True):
@@ -99,6 +104,16 @@ class LinkSpec(Struct, frozen=True, kw_only=True):
     @property
     def has_stream_offset(self) -> bool:
         """Whether the settings name a start in a stream."""
+        return False
+
+    @property
+    def local_own_queue(self) -> str:
+        """The queue that the link may use at a local source without any permission, or ""."""
+        return ""
+
+    @property
+    def may_generate_queue(self) -> bool:
+        """Whether the link may have to save the name of a server-named queue."""
         return False
 
     def is_continued_by(self, successor: LinkSpec) -> bool:

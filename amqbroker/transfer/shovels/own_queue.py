@@ -7,7 +7,9 @@ so the parameter records the former ones, and the link removes them.
 In this broker, the queue is deleted with the definition (transfer/link_ends.py). Another broker may
 be unreachable at that time, so the queue also expires there.
 
-A user who may not use the queue's name gets an exclusive queue, which ends with its connection.
+In this broker, the link needs no permission for its queue (`Client.own_queue`). If another broker
+refuses the name, it generates one, which the parameter records. A node of 0.11 supports neither, so
+beside one, a refused link uses an exclusive queue, which ends with its connection.
 """
 
 from __future__ import annotations
@@ -19,19 +21,22 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.encoding import parameter_key
+from amqbroker.core.names import INTERNAL_PURPOSE, SHOVEL_PURPOSE
 from amqbroker.errors import ACCESS_REFUSED, NOT_FOUND
 from amqbroker.queue_options import CLASSIC
 from amqbroker.runtime import log
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_queue
 from amqbroker.transfer.relay.spec import (
-    INTERNAL_PURPOSE,
     REBIND_INTERVAL_S,
     LinkDriver,
     LinkId,
     LinkSpec,
     Peer,
+    has_older_nodes,
 )
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.wire import methods as m
@@ -41,11 +46,15 @@ if TYPE_CHECKING:
 
 SHOVEL: Final = "shovel"
 REMOTE_EXPIRY_MS: Final = 7 * 24 * 3600 * 1000
+# The number of server-named queues that a shovel remembers: one for each broker that it has read.
+GENERATED_MAX: Final = 16
+# The second text is from `LinkConnection`, for a broker that cannot quote the name.
+MISSING: Final = re.compile("NOT_FOUND - (no queue|queue .* is missing or unavailable)")
 
 
 def is_shovel_queue(arguments: Mapping[str, object]) -> bool:
     """Return whether these are the arguments of a shovel's own queue, of any broker."""
-    return arguments.get(INTERNAL_PURPOSE) == SHOVEL
+    return arguments.get(INTERNAL_PURPOSE) == SHOVEL_PURPOSE
 
 
 def own_queue_name(link: LinkId, token: str = "") -> str:
@@ -66,6 +75,8 @@ class OwnQueue(Struct, frozen=True, kw_only=True):
     arguments: FieldTable
     binding: tuple[str, str]
     former_bindings: tuple[tuple[str, str], ...]
+    # The names that other brokers have generated instead, the newest first.
+    generated: tuple[str, ...]
 
     def name_at(self, uri: Uri) -> str:
         return own_queue_name(self.link, "" if uri.is_local else self.token)
@@ -73,6 +84,25 @@ class OwnQueue(Struct, frozen=True, kw_only=True):
     def places(self, uris: tuple[Uri, ...]) -> set[tuple[str, int, str, str]]:
         """Return what identifies the queue at each of these URIs."""
         return {(uri.host, uri.port, uri.vhost, self.name_at(uri)) for uri in uris}
+
+    def find(self, uri: Uri) -> Script[tuple[str, int] | None]:
+        """Return the queue's name and ready messages at a source, or None if it is missing."""
+        name = self.name_at(uri)
+        for each in () if uri.is_local else self.generated:
+            try:
+                return each, (yield from check_queue(each))
+            except RefusedError as error:
+                # A queue whose node is down has the same code. A second one would strand it.
+                if error.code != NOT_FOUND or not MISSING.match(str(error)):
+                    raise
+        # Release 0.4 stored no token, and without one the name is not unique.
+        if uri.is_local or self.token:
+            try:
+                return name, (yield from check_queue(name))
+            except RefusedError as error:
+                if error.code not in (NOT_FOUND, ACCESS_REFUSED):
+                    raise
+        return None
 
 
 class OwnQueueKeeper:
@@ -93,39 +123,37 @@ class OwnQueueKeeper:
         """Declare the queue unless it exists, and return its number of ready messages."""
         if self.is_temporary and source is self._source:
             return 0
-        self._source = source
-        if not (source.uri.is_local or self._queue.token):
-            # Release 0.4 stored no token, and without one the name would not be unique.
-            yield from self._declare_temporary("pause and resume it once")
-            return 0
-        self.name = self._queue.name_at(source.uri)
+        self._source, uri = source, source.uri
         self._stale = list(self._queue.former_bindings)
-        try:
-            count = yield from self._ensure_durable(source.uri)
-        except RefusedError as error:
-            if error.code != ACCESS_REFUSED:
-                raise
-            remedy = f"give its user all permissions on the queues '{SHOVEL}.*'"
-            yield from self._declare_temporary(remedy)
-            return 0
         self.is_temporary = False
-        return count
+        if (found := (yield from self._queue.find(uri))) is not None:
+            self.name, count = found
+            return count
+        expiry: FieldTable = {} if uri.is_local else {"x-expires": REMOTE_EXPIRY_MS}
+        arguments = {"x-queue-type": CLASSIC, **expiry, **self._queue.arguments}
+        arguments[INTERNAL_PURPOSE] = SHOVEL_PURPOSE
+        if uri.is_local or self._queue.token:
+            try:
+                yield from self._declare_named(self._queue.name_at(uri), arguments)
+                return 0
+            except RefusedError as error:
+                is_final = uri.is_local and not has_older_nodes(self._broker)
+                if error.code != ACCESS_REFUSED or is_final:
+                    raise
+        if has_older_nodes(self._broker):
+            yield from self._declare_temporary()
+        else:
+            yield from self._declare_generated(arguments)
+        return 0
 
     def bind(self) -> Script[None]:
         """Add the current binding, and only then remove the former ones."""
         self.bind_at = self._broker.now + REBIND_INTERVAL_S
         yield from rebind(self.name, self._queue.binding, self._stale)
 
-    def _ensure_durable(self, uri: Uri) -> Script[int]:
-        try:
-            return (yield from check_queue(self.name))
-        except RefusedError as error:
-            if error.code != NOT_FOUND:
-                raise
-        expiry: FieldTable = {} if uri.is_local else {"x-expires": REMOTE_EXPIRY_MS}
-        arguments = {"x-queue-type": CLASSIC, **expiry, **self._queue.arguments}
-        arguments[INTERNAL_PURPOSE] = SHOVEL
-        yield m.QueueDeclare(queue=self.name, durable=True, arguments=arguments)
+    def _declare_named(self, name: str, arguments: FieldTable) -> Script[None]:
+        self.name = name
+        yield m.QueueDeclare(queue=name, durable=True, arguments=arguments)
         try:
             # Test the read and write permissions while the queue is still empty.
             yield m.BasicGet(queue=self.name)
@@ -134,17 +162,34 @@ class OwnQueueKeeper:
             if error.code == ACCESS_REFUSED:
                 yield m.QueueDelete(queue=self.name)
             raise
-        return 0
 
-    def _declare_temporary(self, remedy: str) -> Script[None]:
+    def _declare_generated(self, arguments: FieldTable) -> Script[None]:
+        """Declare a server-named queue and record it in the parameter, which restarts the link."""
+        name = (yield m.QueueDeclare(durable=True, arguments=arguments)).queue
+        broker, queue, key = self._broker, self._queue, (SHOVEL, self._queue.link.name)
+        vhost = broker.vhosts.get(queue.link.vhost)
+        parameter = None if vhost is None else vhost.parameters.get(key)
+        may_define = broker.cluster is None or broker.cluster.is_controller()
+        if parameter is None or parameter.token != queue.token or not may_define:
+            yield m.QueueDelete(queue=name)
+            raise RefusedError(NOT_FOUND, "the shovel was deleted or has moved to another node")
+        # Without a token, the first pause would look like a replacement of the shovel.
+        parameter.token = parameter.token or broker.random.randbytes(8).hex()
+        parameter.generated_queues = (name, *parameter.generated_queues)[:GENERATED_MAX]
+        parameter.parsed = None
+        broker.link_definitions_version += 1
+        broker.journal.define(parameter_key(queue.link.vhost, *key), parameter.encode())
+        self.name, self._stale = name, []
+        self._queue = replace(queue, generated=parameter.generated_queues)
+
+    def _declare_temporary(self) -> Script[None]:
         self.name = (yield m.QueueDeclare(exclusive=True, arguments=self._queue.arguments)).queue
         self._stale = []
         yield from self.bind()
-        if not self.is_temporary:
-            link = self._queue.link
-            text = f"{link} uses an exclusive queue, which ends with its connection: {remedy}"
-            self._broker.log(log.WARNING, text, vhost=link.vhost, link=link.name)
         self.is_temporary = True
+        link = self._queue.link
+        text = f"{link} uses an exclusive queue, which ends with its connection: upgrade all nodes"
+        self._broker.log(log.WARNING, text, vhost=link.vhost, link=link.name)
 
 
 def rebind(queue: str, binding: tuple[str, str], stale: list[tuple[str, str]]) -> Script[None]:
@@ -176,6 +221,10 @@ class QueueCleanUp(LinkSpec, frozen=True, kw_only=True):
     is_edited: bool
     is_kept: bool
 
+    @property
+    def local_own_queue(self) -> str:
+        return own_queue_name(self.id)
+
     def create_driver(self, broker: Broker) -> LinkDriver:
         return _CleanUpDriver(broker, self)
 
@@ -187,12 +236,13 @@ class _CleanUpDriver(LinkDriver):
 
     def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None]:
         spec, queue = self._spec, self._spec.queue
-        name = queue.name_at(source.uri)
-        state = yield m.QueueDeclare(queue=name, passive=True)
+        if (found := (yield from queue.find(source.uri))) is None:
+            return
+        name = found[0]
         if spec.is_kept:
             yield from rebind(name, queue.binding, list(queue.former_bindings))
             return
-        if state.consumer_count:
+        if (yield m.QueueDeclare(queue=name, passive=True)).consumer_count:
             # The consumer may be the original of a broker that was started from a backup.
             self._warn(f"its queue '{name}' at {source.uri} is kept, because it has a consumer")
             return

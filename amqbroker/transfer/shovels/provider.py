@@ -36,7 +36,13 @@ from amqbroker.transfer.relay.spec import (
 from amqbroker.transfer.relay.stream_position import STREAM_OFFSET, StreamPosition
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.transfer.shovels.migration import MigrationHooks
-from amqbroker.transfer.shovels.own_queue import SHOVEL, OwnQueue, OwnQueueKeeper, QueueCleanUp
+from amqbroker.transfer.shovels.own_queue import (
+    SHOVEL,
+    OwnQueue,
+    OwnQueueKeeper,
+    QueueCleanUp,
+    own_queue_name,
+)
 from amqbroker.transfer.shovels.rewriter import ShovelRewriter
 from amqbroker.transfer.shovels.settings import (
     NEVER,
@@ -96,6 +102,7 @@ def _parse(link_id: LinkId, parameter: Parameter) -> LinkSpec:
             arguments=source.queue_arguments,
             binding=(source.exchange, source.routing_key or ""),
             former_bindings=parameter.former_bindings,
+            generated=parameter.generated_queues,
         )
     return ShovelSpec(
         id=link_id,
@@ -139,6 +146,14 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
     @property
     def has_stream_offset(self) -> bool:
         return STREAM_OFFSET in self.settings.consumer_arguments
+
+    @property
+    def local_own_queue(self) -> str:
+        return "" if self.own_queue is None else own_queue_name(self.id)
+
+    @property
+    def may_generate_queue(self) -> bool:
+        return self.own_queue is not None and not all(uri.is_local for uri in self.source.uris)
 
     def clean_up_before(self, successor: LinkSpec | None) -> LinkSpec | None:
         spec, queue, is_kept = self, self.own_queue, False

@@ -5,14 +5,20 @@ from pamqp.commands import Basic, Exchange
 
 from amqbroker.management import links, parameters
 from amqbroker.management.access import users, vhosts
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
+from amqbroker.transfer.relay.spec import LinkId
+from amqbroker.transfer.shovels.own_queue import is_shovel_queue, own_queue_name
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.default_node import hash_of
 from tests.support.links.network import controller_of, nodes_of
 from tests.support.links.sites import FAR, LOCAL, Sites, imitate_rabbitmq, numbers, shovel_value
 from tests.support.transports import NodeBroker
 
 DAY_S = 24 * 3600
+GENERATED = r"^amq\.gen"
+READABLE = r"^(amq\.gen.*|news|amq\.direct|in)$"
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
@@ -64,21 +70,26 @@ class Scene(Sites):
 
     def own_queues(self):
         queues = controller_of(self.sites[self.origin]).all_queues()
-        return [queue for queue in queues if queue.name.startswith("shovel.s.")]
+        return [queue for queue in queues if is_shovel_queue(queue.arguments)]
 
-    def restrict(self, *patterns):
-        """Define the shovel with a source user who has these permissions."""
+    def restrict(self, *patterns, name="u"):
+        """Give the source a user with these permissions."""
         broker = controller_of(self.sites[self.origin])
-        users.add_user(broker, "u", hash_of("p"))
-        users.set_permissions(broker, "/", "u", *patterns)
-        self.define(src_uri="amqp://u:p@" + ("far" if self.origin == "far" else ""))
+        if broker.users.get(name) is None:
+            users.add_user(broker, name, hash_of("p"))
+        users.set_permissions(broker, "/", name, *patterns)
+        self.keys["src_uri"] = f"amqp://{name}:p@" + ("far" if self.origin == "far" else "")
 
 
-@pytest.fixture(params=["here", "far", "rabbitmq"])
+@pytest.fixture(
+    params=["here", "far", "rabbitmq", "here, restricted", "rabbitmq, restricted"],
+)
 def scene(request):
-    scene = Scene("here" if request.param == "here" else "far")
-    if request.param == "rabbitmq":
+    scene = Scene("here" if "here" in request.param else "far")
+    if "rabbitmq" in request.param:
         imitate_rabbitmq(scene.sites["far"])
+    if "restricted" in request.param:
+        scene.restrict(GENERATED, GENERATED, READABLE)
     return scene
 
 
@@ -221,8 +232,11 @@ def test_another_address_of_the_same_broker_keeps_the_messages():
 def test_the_queue_expires_only_in_another_broker(scene):
     scene.define()
     scene.pause()
-    for days, count in ((6, 1), (2, scene.origin == "here")):
-        scene.sites[scene.origin].advance(days * DAY_S)
+    if scene.origin == "here":
+        assert "x-expires" not in scene.own_queues()[0].arguments
+        return
+    for days, count in ((6, 1), (2, 0)):
+        scene.sites["far"].advance(days * DAY_S)
         assert len(scene.own_queues()) == count
 
 
@@ -237,25 +251,149 @@ def test_brokers_with_the_same_definitions_do_not_share_a_queue():
 
 
 @pytest.mark.parametrize("restricted", range(3))
-def test_a_user_who_may_use_only_generated_names_gets_an_exclusive_queue(scene, restricted):
-    scene.restrict(*[r"^(amq\.gen.*|news)$" if each == restricted else ".*" for each in range(3)])
+def test_one_missing_permission_still_leaves_one_lasting_queue(scene, restricted):
+    scene.restrict(*[READABLE if each == restricted else ".*" for each in range(3)])
+    scene.define()
+    scene.pause()
     scene.publish([b"early"])
+    scene.restrict(".*", ".*", ".*")
+    scene.pause(False)
     scene.open_destination()
     assert scene.received() == [b"early"]
-    assert scene.status.own_queue.startswith("amq.gen")
+    [queue] = scene.own_queues()
+    assert queue.name.startswith("amq.gen" if scene.origin == "far" else "shovel.s.")
+
+
+def authored_scene():
+    """Return a local shovel whose author may only read `news` and write `sink`."""
+    scene = Scene("here")
+    scene.restrict("^$", "^sink$", "^news$")
+    scene.keys["src_uri"] = LOCAL
+    return scene
+
+
+def test_an_author_needs_no_permission_for_the_queue():
+    scene = authored_scene()
+    scene.define("u", src_queue_args={"x-dead-letter-exchange": "sink"})
+    scene.publish([b"m"])
+    scene.open_destination()
+    assert scene.received() == [b"m"]
+
+
+@pytest.mark.parametrize("obstacle", ["exchange", "topic", "dead letters", "limit"])
+def test_an_authors_other_limits_apply(obstacle):
+    scene = authored_scene()
+    scene.open_destination()
+    if obstacle == "limit":
+        scene.broker.vhosts["/"].max_queues = 0
+    elif obstacle == "dead letters":
+        scene.keys["src_queue_args"] = {"x-dead-letter-exchange": "news"}
+    else:
+        scene.keys["src_exchange"] = "amq.topic"
+    if obstacle == "topic":
+        users.set_permissions(scene.broker, "/", "u", "^$", "^sink$", "^amq.topic$")
+        users.set_topic_permissions(scene.broker, "/", "u", "amq.topic", "^$", "^b$")
+    scene.define("u")
     assert scene.own_queues() == []
-    assert scene.log().count("uses an exclusive queue") == 1
+    assert scene.status.state == "terminated"
 
 
-def test_a_shovel_without_a_token_shares_no_queue_in_another_broker():
+def test_an_author_who_loses_the_exchange_gets_no_more_messages():
+    scene = authored_scene()
+    scene.open_destination()
+    scene.define("u")
+    users.set_permissions(scene.broker, "/", "u", "^$", "^sink$", "^$")
+    scene.publish([b"secret"])
+    assert scene.received() == []
+
+
+def test_an_author_gets_no_other_queue_of_the_same_name():
+    scene = authored_scene()
+    name = own_queue_name(LinkId("shovel", "/", "s"))
+    scene.here.declare_queue(name, durable=True)
+    scene.here.publish(b"secret", key=name)
+    scene.open_destination()
+    scene.define("u")
+    assert scene.received() == []
+    scene.delete()
+    scene.advance(2)
+    assert scene.here.get_bodies(name) == [b"secret"]
+
+
+def test_an_author_cannot_read_the_queue_of_another_shovel():
+    scene = authored_scene()
+    scene.define()
+    scene.pause()
+    scene.publish([b"secret"])
+    scene.open_destination()
+    keys = scene.keys | {"src_exchange": None, "src_exchange_key": None}
+    value = shovel_value(**keys | {"src_queue": scene.own_queues()[0].name})
+    scene.set_parameter("here", "shovel", "t", value, "u")
+    assert scene.received() == []
+
+
+def test_an_edit_gives_a_new_author_only_messages_that_they_may_read():
+    scene = authored_scene()
+    scene.define()
+    scene.define("u", src_exchange_key="b")
+    scene.define(src_exchange="amq.direct")
+    scene.define(src_exchange="news")
+    with pytest.raises(ManagementError, match="keeps messages for another user"):
+        scene.define("u", src_exchange_key="c")
+
+
+def test_a_shovel_without_a_token_gets_a_generated_queue_in_another_broker():
     scene = Scene("far")
     parameters.set_parameter(scene.broker, "/", "shovel", "s", shovel_value(**scene.keys))
     scene.broker.vhosts["/"].parameters["shovel", "s"].token = ""
     scene.advance(1)
-    assert scene.own_queues() == []
     scene.pause()
+    scene.publish([b"m"])
     scene.pause(False)
-    assert len(scene.own_queues()) == 1
+    [queue] = scene.own_queues()
+    assert (queue.name[:7], queue.ready_count()) == ("amq.gen", 1)
+
+
+def clustered_scene(origin):
+    """Return a restricted shovel whose destination queue is not led by the controller."""
+    cluster = MemoryCluster()
+    scene = Scene(origin, cluster)
+    scene.restrict(GENERATED, GENERATED, READABLE)
+    node = next(each for each in cluster.nodes.values() if each.broker is not scene.broker)
+    scene.broker.create_queue(scene.broker.vhosts["/"], "out", True, False, 0, {}, node.name)
+    scene.advance(1)
+    assert scene.broker.vhosts["/"].queues["out"].leader == node.name
+    scene.keys |= {"dest_exchange": None, "dest_queue": "out"}
+    return scene, cluster
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("origin", ["here", "far"])
+def test_a_restricted_users_queue_lasts_in_a_cluster(origin):
+    scene, _ = clustered_scene(origin)
+    scene.define()
+    scene.pause()
+    scene.publish(numbers(3))
+    scene.pause(False)
+    assert scene.received() == numbers(3)
+    scene.delete()
+    scene.advance(2)
+    assert scene.own_queues() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("origin", ["here", "far"])
+def test_beside_an_older_node_a_restricted_user_gets_an_exclusive_queue(origin):
+    scene, cluster = clustered_scene(origin)
+    leader = scene.broker.vhosts["/"].queues["out"].leader
+    older = next(
+        n for n, x in cluster.nodes.items() if n != leader and x.broker is not scene.broker
+    )
+    run_version(cluster, older, PREVIOUS_VERSION)
+    scene.define()
+    scene.publish(numbers(3))
+    assert (scene.received(), scene.own_queues()) == (numbers(3), [])
+    assert cluster.nodes[leader].node.relay.has_links()
 
 
 @pytest.mark.long

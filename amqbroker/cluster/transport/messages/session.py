@@ -22,6 +22,8 @@ class OpenSession:
         # Empty for a client inside the broker, which has made no handshake.
         self.properties: dict[str, str] = {}
         self.consumer_cancel_notify = True
+        # `Client.own_queue`. Only sent once no node runs 0.11.
+        self.own_queue = ""
 
     def describe_client(self, hello: ClientHello) -> None:
         for key in SHARED_CLIENT_PROPERTIES:
@@ -35,6 +37,8 @@ class OpenSession:
             packer.text(text)
         if self.properties:
             packer.text("" if self.consumer_cancel_notify else "no cancel")
+            if self.own_queue:
+                packer.text(self.own_queue)
         return packer.take()
 
     @staticmethod
@@ -44,6 +48,7 @@ class OpenSession:
         if unpacker.has_more():
             session.properties = {key: unpacker.text() for key in SHARED_CLIENT_PROPERTIES}
             session.consumer_cancel_notify = unpacker.text() == ""
+            session.own_queue = unpacker.text() if unpacker.has_more() else ""
         return session
 
 
