@@ -281,7 +281,8 @@ class AccessChecker:
                 plan.add_note(
                     reader,
                     f"{component} '{name}' has the same source as in vhost '{plan.copied_vhost}', "
-                    "so it is paused if it is new or changed: check it, then run resume_link",
+                    "so it is paused if it is new or changed: check it, then resume it on the "
+                    "Links page or with resume_link",
                 )
             setter = partial(parameters.import_parameter, paused=paused, author=author)
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))

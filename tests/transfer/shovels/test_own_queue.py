@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Exchange
 
 from amqbroker.management import links, parameters
 from amqbroker.management.access import users, vhosts
+from amqbroker.management.definitions.export import export_items
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.transfer.relay.spec import LinkId
@@ -217,6 +218,13 @@ def test_another_source_ends_the_queue_unless_no_plan_could_count_its_messages(s
     is_kept = count > 0 and scene.origin == "far"
     assert [queue.ready_count() for queue in scene.own_queues()] == [count] * is_kept
     assert ("keeps 2 messages until it expires" in scene.log()) == is_kept
+
+
+def test_the_queue_and_its_binding_are_not_exported(scene):
+    scene.define()
+    assert len(scene.own_queues()) == 1
+    items = export_items(controller_of(scene.sites[scene.origin]))
+    assert not [item for section, item in items if section in ("queues", "bindings")]
 
 
 def test_another_address_of_the_same_broker_keeps_the_messages():
