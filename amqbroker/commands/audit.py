@@ -57,7 +57,7 @@ OMITTED: Final = (
 )
 SECRET_NAME: Final = re.compile("password|secret|token|credential", re.IGNORECASE)
 # The results that are kept although they are not numbers.
-KEPT_RESULTS: Final = ("applied", "changed", "ids", "imported", "needs_restart")
+KEPT_RESULTS: Final = ("applied", "changed", "dead_ends", "ids", "imported", "needs_restart")
 DETAIL_CHARACTERS_MAX: Final = 500
 # The result of a replay that lists its target queues, and the number that an event names.
 DESTINATIONS: Final = "destinations"

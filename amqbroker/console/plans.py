@@ -1,4 +1,4 @@
-"""Fetches the plan of a change (management/plans/), and formats it as `+`, `~` and `-` lines."""
+"""Formats the plan of a change (management/plans/) as `+`, `~` and `-` lines."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from amqbroker.console.client import BrokerError, request_document
+from amqbroker.management.plans.codes import LATER
 from amqbroker.text.formats import format_count
 
 Item = dict[str, Any]
@@ -17,18 +17,6 @@ NOUNS: Final = {"policies": "policy", "permissions": "permissions of"}
 NAMING_FIELDS: Final = (
     *("vhost", "name", "user", "component", "source", "destination", "destination_type"),
 )
-UNKNOWN_COMMAND: Final = "unknown-command"
-
-
-def request_plan(command: str, **arguments: object) -> Item:
-    """Run a command that returns a plan. Raises BrokerError."""
-    try:
-        return request_document(command, **arguments)
-    except BrokerError as error:
-        if error.code != UNKNOWN_COMMAND:
-            raise
-        text = "this broker is too old to plan changes, so nothing was changed: upgrade it first"
-        raise BrokerError(error.code, error.exit_code, text) from None
 
 
 def plan_lines(plan: Item) -> Iterator[str]:
@@ -56,14 +44,17 @@ def loss_lines(plan: Item) -> Iterator[str]:
 def describe_loss(loss: Mapping[str, Any]) -> str:
     """Describe an item of `losses`, or a plan's `totals`. Return "" if nothing is lost."""
     if loss.get("dropped", 0) is None:
-        return "unknown losses: its node did not answer or is too old, or dead letters may fill it"
+        return "unknown losses: its node did not answer, or dead letters may fill it"
     about = "about " if loss.get("is_estimate") else ""
     texts = (
         ("dropped", "message", about + "{} dropped"),
         ("unacknowledged", "unacknowledged message", "including {}"),
         ("dead_lettered", "message", about + "{} dead-lettered"),
+        ("waiting", "message", about + "{} held as dead letters"),
+        ("later", "message", "{} of these " + LATER),
         ("consumers", "consumer", "{} cancelled"),
         ("unknown", "queue", "unknown losses in {}"),
+        ("routes", "route", "{} to nowhere"),
     )
     return ", ".join(
         text.format(format_count(loss[key], noun)) for key, noun, text in texts if loss.get(key)

@@ -13,11 +13,6 @@ from selenium.webdriver.common.by import By
 from interop.management.api import Api
 from interop.management.browser import Page
 
-# Answers as a node of release 0.10 does.
-WITHOUT_PLANS: Final = (
-    """(url, options, real) => real(url.replace("api/plan", "api/none"), options)"""
-)
-
 
 def put_policy(api: Api, name: str, pattern: str, priority: int, **definition: object) -> None:
     """Set a policy. An underscore in a key stands for a hyphen."""
@@ -124,16 +119,49 @@ def growing_queue(page: Page, api: Api) -> None:
     page.see("Purged 6 messages.")
 
 
-def older_node(page: Page, api: Api) -> None:
-    """A node without plans makes the effect unknown. A missing object is not mistaken for that."""
-    api.fill("unplanned", 2)
+def unroutable_overflow(page: Page, api: Api) -> None:
+    """Messages whose dead letters would reach no queue are announced as dropped."""
+    api.fill("astray", 200, **{"x-dead-letter-exchange": "amq.direct"})
+    page.show("queues/%2F/astray?tab=settings")
+    page.press("Edit arguments")
+    page.add_option("x-max-length", "10")
+    page.press("Save")
+    page.see("190 messages will be dropped.", ".plan")
+    assert "dead-lettered" not in page.text(".plan")
+    page.press("Confirm")
+    page.see("Arguments saved.")
+    api.ask("DELETE", "queues/%2F/astray")
+
+
+def cut_route(page: Page, api: Api) -> None:
+    """Deleting a dead-letter exchange names the queues that use it."""
+    api.put("exchanges/%2F/failures", {"type": "fanout", "durable": True})
+    api.fill("failed-orders", 0)
+    api.ask("POST", "bindings/%2F/e/failures/q/failed-orders", {})
+    api.fill("failing-orders", 0, **{"x-dead-letter-exchange": "failures"})
+    page.show("exchanges/%2F/failures")
+    page.press("Delete")
+    page.see("The dead letters of queue 'failing-orders'", "dialog .plan")
+    assert "No message is dropped" not in page.text(".plan")
+    page.press("Cancel")
+
+
+def last_binding(page: Page, api: Api) -> None:
+    """An auto-delete exchange goes with its last binding, and the user leaves its page."""
+    api.put("exchanges/%2F/fleeting", {"type": "fanout", "auto_delete": True})
+    api.fill("fleeting", 0)
+    api.ask("POST", "bindings/%2F/e/fleeting/q/fleeting", {})
+    page.show("exchanges/%2F/fleeting")
+    page.press("Remove")
+    page.confirm("auto-delete exchange 'fleeting' will be deleted too", "Remove")
+    page.see("Binding and auto-delete exchange removed.")
+    page.wait("location.hash.split('?')[0] === '#/exchanges'")
+
+
+def vanished_queue(page: Page, api: Api) -> None:
+    """A queue that is deleted while its dialog is open is reported by name."""
+    api.fill("unplanned", 0)
     page.show("queues/%2F/unplanned")
-    with page.intercepting(WITHOUT_PLANS):
-        page.press("Purge")
-        page.see("The effect is unknown", ".plan")
-        assert "No message" not in page.text(".plan")
-        page.press("Purge")
-        page.see("Purged 2 messages.")
     page.press("Purge")
     page.see("No message is dropped", ".plan")
     api.ask("DELETE", "queues/%2F/unplanned")
@@ -200,7 +228,10 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     displaced_policy,
     renamed_policy,
     growing_queue,
-    older_node,
+    unroutable_overflow,
+    cut_route,
+    last_binding,
+    vanished_queue,
     mixed_selection,
     deleted_virtual_host,
     previewed_import,

@@ -8,7 +8,8 @@ After each command, `laws.py` checks that it did what it says, or refused:
 4. A refused command changes nothing, no input causes an internal error, and success means that the
    result exists.
 5. Only a command that removes something, or applies a limit, destroys messages.
-6. On a quiet broker, a plan equals its effect (`plans.py`).
+6. On a quiet broker, a plan equals its effect (`plans.py`), also once the workers have closed, the
+   timers have run and the broker has restarted (`aftermath.py`).
 
 `operations.py` takes the commands from the registry, the routes and the command-line tools. Each
 needs an entry in `rules.py`, and each of its parameters one in `values.py`.

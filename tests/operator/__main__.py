@@ -7,13 +7,17 @@ import time
 import traceback
 from itertools import count
 
+from tests.operator import aftermath
 from tests.operator.run import Violation, run
 
 
 def violations_of(seed, options):
     """Yield the violations of a run. A crash of the run is one, so that the search continues."""
     try:
-        yield from run(seed, options.steps, options.cluster)
+        if options.aftermath:
+            yield from aftermath.run(seed, options.steps)
+        else:
+            yield from run(seed, options.steps, options.cluster)
     except Exception as error:
         # Any failure is reported, and makes the exit code 1.
         traceback.print_exc()
@@ -26,6 +30,7 @@ def main():
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--steps", type=int, default=400, help="commands in each run")
     parser.add_argument("--cluster", action="store_true", help="use three nodes")
+    parser.add_argument("--aftermath", action="store_true", help="come to rest after each change")
     parser.add_argument("--verbose", action="store_true", help="print each command")
     options = parser.parse_args()
     if options.verbose:

@@ -8,7 +8,7 @@ from amqbroker.api.routes import ROUTES
 from amqbroker.cli import rabbitmqadmin
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.cli.rabbitmq.tool import rabbitmqctl
-from tests.operator import rules
+from tests.operator import aftermath, rules
 from tests.operator.run import run
 from tests.operator.world import World
 from tests.support.cases import nightly_after
@@ -43,6 +43,13 @@ def test_each_command_once():
 @nightly_after(1, "seed", range(2, 5))
 def test_random_commands_in_a_cluster(seed):
     check(seed, steps=120 if seed == 2 else 400, is_cluster=True)
+
+
+@pytest.mark.long
+@nightly_after(1, "seed", range(1, 5))
+def test_a_plan_equals_the_losses_at_rest(seed):
+    found = [str(each) for each in aftermath.run(seed, 20 if seed == 1 else 100)]
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.nightly

@@ -157,6 +157,13 @@ class World:
             with connection.getresponse() as response:
                 return response.status, json.loads(response.read() or "null")
 
+    def wait_for_links(self, vhost):
+        def have_started():
+            states = [row["state"] for row in self.run("list_links", vhost=vhost)]
+            return states and {*states} <= {"running", "blocked"}
+
+        wait_until(have_started, "the links have started")
+
     def restart(self):
         for vhost in list(self._clients):
             self._disconnect(vhost)
@@ -299,6 +306,14 @@ class World:
         )
 
 
+def _check_route_indexes(vhost):
+    rules = {name: each.rules for name, each in vhost.queues.items()}
+    routes = {name: (x.dead_letter_exchange, x.dead_letter_key) for name, x in rules.items()}
+    alternates = {name: (each.alternate, None) for name, each in vhost.exchanges.items()}
+    for index, wanted in (vhost.dead_letter_routes, routes), (vhost.alternate_routes, alternates):
+        assert index.routes == {name: x for name, x in wanted.items() if x[0] is not None}
+
+
 def _definitions(broker):
     """Read the definitions from the broker's objects, because a listing could hide a change."""
     found = {(BROKER, "global", name): text for name, text in broker.global_parameters.items()}
@@ -309,6 +324,7 @@ def _definitions(broker):
         found[BROKER, "user", user.name] = table
     for vhost in broker.vhosts.values():
         own = {("vhost", vhost.name): (encoding.vhost_value(vhost), vhost.is_traced)}
+        _check_route_indexes(vhost)
         for each in vhost.queues.values():
             flags = each.durable, each.auto_delete, each.settings().is_paused
             own["queue", each.name] = *flags, dict(sorted(each.arguments.items()))

@@ -6,6 +6,7 @@ from typing import Final
 
 from amqbroker.api.openapi.objects import DEFINITIONS
 from amqbroker.management.definitions import export
+from amqbroker.management.plans.codes import AUTO_DELETE, CUT_ROUTE, DEAD_END, LATER
 from amqbroker.management.plans.plan import CHANGE, CREATE, DELETE
 from amqbroker.management.schema import (
     alike,
@@ -43,10 +44,20 @@ _LOSS: Final = record(
     dropped=nullable(integer("Null, like the other numbers, if the queue's node did not answer.")),
     dead_lettered=nullable(integer()),
     unacknowledged=nullable(integer("The dropped messages that consumers hold.")),
+    waiting=nullable(integer("The new dead letters that stay in the queue for lack of a target.")),
+    later=nullable(integer(f"The part of these messages that goes {LATER}.")),
     consumers=nullable(integer("The consumers that end with the queue.")),
-    is_estimate=nullable(flag("Whether the count comes from the mean size of the messages.")),
+    is_estimate=nullable(flag("Whether the count comes from a sample or from the mean size.")),
 )
-_WARNINGS: Final = ("own_access", "last_administrator", "clients_unknown", "import")
+_WARNINGS: Final = (
+    "own_access",
+    "last_administrator",
+    "clients_unknown",
+    "import",
+    DEAD_END,
+    CUT_ROUTE,
+    AUTO_DELETE,
+)
 
 PLAN: Final = named(
     "Plan",
@@ -65,7 +76,7 @@ PLAN: Final = named(
     connections=list_of(record(**alike("name user vhost", text())), "Those that are closed."),
     spared=list_of(
         record(section=_SECTION, **alike("vhost name reason", text())),
-        "The objects that pruning keeps because they are in use.",
+        "The objects that pruning keeps because they are in use or on a route.",
     ),
     warnings=list_of(record(code=choice(_WARNINGS), text=text())),
 )
@@ -83,6 +94,6 @@ REQUESTS: Final = closed(
 DEPLOYMENT_OPTIONS: Final = {
     "prune": text("Remove the unused objects that match this pattern and are not declared."),
     "dry_run": flag("Change nothing."),
-    "allow_message_loss": flag("Also make the changes that drop or dead-letter messages."),
+    "allow_message_loss": flag("Also make the changes that lose messages or end a route nowhere."),
 }
 DEPLOYMENT: Final = closed(record("definitions", definitions=DEFINITIONS, **DEPLOYMENT_OPTIONS))

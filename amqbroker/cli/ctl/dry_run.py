@@ -8,35 +8,25 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from functools import partial
+from math import inf
 from typing import Any, Final
 
 import click
 
-from amqbroker.console.client import EXIT_UNAVAILABLE, BrokerError, Response, intercept_request
+from amqbroker.console.client import EXIT_UNAVAILABLE, Response, intercept_request, request_document
 from amqbroker.console.exits import fail
 from amqbroker.console.output import print_info, print_warnings, printable, wants_json
-from amqbroker.console.plans import (
-    UNKNOWN_COMMAND,
-    Item,
-    describe_loss,
-    loss_lines,
-    plan_lines,
-    request_plan,
-)
+from amqbroker.console.plans import Item, describe_loss, loss_lines, plan_lines
+from amqbroker.management.plans.codes import DEAD_END, DESTRUCTIVE
 
-# The commands that may destroy messages, and the others that have a plan.
-DESTRUCTIVE: Final = (
-    *("change_queue", "clear_operator_policy", "clear_policy", "delete_exchange", "delete_queue"),
-    *("delete_user", "delete_vhost", "import_definitions", "purge_queue", "set_operator_policy"),
-    *("set_policy", "unbind"),
-)
+# The other commands that have a plan.
 HARMLESS: Final = (
-    *("add_user", "add_vhost", "change_password", "clear_global_parameter", "clear_parameter"),
-    *("clear_password", "clear_permissions", "clear_topic_permissions", "clear_user_limits"),
-    *("clear_vhost_limits", "delete_shovel", "pause_link", "pause_queue", "resume_link"),
-    *("resume_queue", "set_global_parameter", "set_parameter", "set_permissions"),
-    *("set_topic_permissions", "set_user_limits", "set_user_tags", "set_vhost_limits"),
-    *("set_vhost_tags", "update_vhost_metadata"),
+    *("add_user", "add_vhost", "change_password", "clear_global_parameter", "clear_password"),
+    *("clear_permissions", "clear_topic_permissions", "clear_user_limits", "clear_vhost_limits"),
+    *("pause_link", "pause_queue", "resume_link", "resume_queue", "set_global_parameter"),
+    *("set_permissions", "set_topic_permissions", "set_user_limits", "set_user_tags"),
+    *("set_vhost_limits", "set_vhost_tags", "update_vhost_metadata"),
     *("disable_vhost_deletion_protection", "enable_vhost_deletion_protection"),
 )
 # A question lists this many losses.
@@ -71,17 +61,14 @@ def guard_change(name: str) -> None:
     """Intercept the request by which the current command makes its change, if it has a plan."""
 
     def guard(command: str, arguments: Response, send: Callable[[], Response]) -> Response:
-        steps = [[command, arguments]]
+        make_plan = partial(request_document, "plan", steps=[[command, arguments]])
         if click.get_current_context().meta[_DRY_RUN_KEY]:
-            print_plan(request_plan("plan", steps=steps), is_dry_run=True)
+            print_plan(make_plan(), is_dry_run=True)
             raise click.exceptions.Exit(0)
         if name in DESTRUCTIVE and should_ask():
-            try:
-                confirm_losses(request_plan("plan", steps=steps))
-            except BrokerError as error:
-                if error.code != UNKNOWN_COMMAND:
-                    raise
+            confirm_losses(make_plan)
         result = send()
+        print_warnings(result.get("dead_ends"))
         if text := describe_loss(result):
             print_warnings([text])
         return result
@@ -98,15 +85,47 @@ def should_ask() -> bool:
     return _is_terminal() and not click.get_current_context().meta[_YES_KEY]
 
 
-def confirm_losses(plan: Item) -> None:
-    """Show the messages that a plan would destroy, if any, and exit unless the user agrees."""
-    if total := describe_loss(plan["totals"]):
+def confirm_losses(make_plan: Callable[[], Item]) -> None:
+    """Show the messages and routes that a plan would destroy, and exit unless the user agrees.
+
+    Queues fill while the user reads, so the plan is made again after each answer. A busy queue
+    would never pass an exact comparison, so the second answer accepts further growth too.
+    """
+    accepted: dict[tuple[str, ...], float] = {}
+    while True:
+        harm = _harm_of(plan := make_plan())
+        if all(amount <= accepted.get(kind, 0) for kind, amount in harm.items()):
+            return
         lines = list(loss_lines(plan))
         rest = [f"and {len(lines) - LINES_MAX:,} more"] if len(lines) > LINES_MAX else []
-        click.echo(printable("\n".join(lines[:LINES_MAX] + rest)), err=True)
+        if accepted:
+            print_warnings(["nothing was changed yet, because the effect has grown"])
+        if lines:
+            click.echo(printable("\n".join(lines[:LINES_MAX] + rest)), err=True)
         _print_plan_warnings(plan)
-        if not click.confirm(f"This would mean {total}. Continue?", err=True):
+        growth = ", and any further growth" if accepted else ""
+        if not click.confirm(f"This would mean {_total_of(plan)}{growth}. Continue?", err=True):
             fail(EXIT_UNAVAILABLE, "nothing was changed")
+        accepted |= dict.fromkeys(harm, inf) if accepted else harm
+
+
+def _harm_of(plan: Item) -> dict[tuple[str, ...], float]:
+    """Return the amount of each kind of harm to each object."""
+    harm: dict[tuple[str, ...], float] = {(text,): 1 for text in _dead_ends(plan)}
+    for row in plan["losses"]:
+        counts = {x: row.get(x) for x in ("dropped", "dead_lettered", "waiting")}
+        for kind, count in ({"unknown": 1} if row["dropped"] is None else counts).items():
+            harm |= {(row["kind"], row["vhost"], row["name"], kind): count} if count else {}
+    return harm
+
+
+def _dead_ends(plan: Item) -> list[str]:
+    return [each["text"] for each in plan["warnings"] if each["code"] == DEAD_END]
+
+
+def _total_of(plan: Item) -> str:
+    waiting = sum(row.get("waiting") or 0 for row in plan["losses"])
+    return describe_loss(plan["totals"] | {"waiting": waiting, "routes": len(_dead_ends(plan))})
 
 
 def print_plan(plan: Item, *, is_dry_run: bool) -> None:
@@ -119,7 +138,7 @@ def print_plan(plan: Item, *, is_dry_run: bool) -> None:
     _print_plan_warnings(plan)
     actions = [each["action"] for each in plan["changes"]]
     counts = [f"{actions.count(x):,} {x}d" for x in ("create", "change", "delete") if x in actions]
-    summary = ", ".join(filter(None, (*counts, describe_loss(plan["totals"])))) or "no changes"
+    summary = ", ".join(filter(None, (*counts, _total_of(plan)))) or "no changes"
     print_info(f"dry run: {summary}" if is_dry_run else summary)
 
 

@@ -89,7 +89,11 @@ def _print_restart(result: dict[str, Any], link: str) -> None:
 @vhost_option
 @click.argument("name")
 def delete_shovel(vhost: str, name: str) -> None:
-    """Delete a shovel. Its remaining messages stay in the source queue."""
+    """Delete a shovel.
+
+    Messages in its source queue stay there. A shovel from an exchange has a queue of its own, which
+    is deleted with its messages.
+    """
     request("clear_parameter", vhost=vhost, component=SHOVEL, name=name)
     print_info(f"shovel '{name}' deleted")
 

@@ -12,10 +12,9 @@ from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.definitions import read_definitions
 from amqbroker.cli.ctl.dry_run import YES_OPTION, confirm_losses, print_plan, should_ask
 from amqbroker.cli.ctl.lists import optional_vhost, vhost_option
-from amqbroker.console.client import EXIT_UNAVAILABLE, request, request_rows
+from amqbroker.console.client import EXIT_UNAVAILABLE, request, request_document, request_rows
 from amqbroker.console.exits import fail
 from amqbroker.console.output import print_info
-from amqbroker.console.plans import request_plan
 
 # The exit code of a dry run that finds differences.
 EXIT_DRIFT: Final = 2
@@ -35,7 +34,7 @@ EXIT_DRIFT: Final = 2
 @click.option(
     "--allow-message-loss",
     is_flag=True,
-    help="Also make changes that drop or dead-letter messages.",
+    help="Also make changes that drop or dead-letter messages, or leave a route without a target.",
 )
 @YES_OPTION
 @click.argument("file")
@@ -48,12 +47,13 @@ def apply_definitions(
     changes the arguments and types of existing queues. It prints each object that it creates (+),
     changes (~) or removes (-).
 
-    Nothing changes if a part of the file is impossible, or would destroy messages.
+    Nothing changes if a part of the file is impossible, would destroy messages, or would leave a
+    dead-letter or alternate route without a queue.
     """
     if prune == "":
         raise click.UsageError("--prune is empty: to match every name, use '.*'")
     apply = partial(
-        request_plan,
+        request_document,
         "apply_definitions",
         definitions=read_definitions(file),
         vhost=vhost,
@@ -61,7 +61,7 @@ def apply_definitions(
         allow_message_loss=allow_message_loss,
     )
     if allow_message_loss and not dry_run and should_ask():
-        confirm_losses(apply(dry_run=True))
+        confirm_losses(partial(apply, dry_run=True))
     plan = apply(dry_run=dry_run)
     print_plan(plan, is_dry_run=dry_run)
     if dry_run and plan["changes"]:

@@ -25,6 +25,7 @@ from amqbroker.management.definitions.export import (
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.lookup import find_vhost
+from amqbroker.management.plans.plan import Step
 from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import TimeSlices, collect
@@ -32,8 +33,8 @@ from amqbroker.server.loop.time_slices import TimeSlices, collect
 # The section name for top-level fields that are not lists.
 HEADER_SECTION: Final = ""
 
-# Returns the numbers of messages that the policies of some planned virtual hosts would destroy.
-Forecast = Callable[[Iterable[VirtualHost]], Awaitable[Result]]
+# Returns the numbers of messages that an import would destroy, given its planned virtual hosts.
+Forecast = Callable[[Step, Iterable[VirtualHost]], Awaitable[Result]]
 
 
 @final
@@ -86,12 +87,15 @@ class DefinitionsCommands:
         importer = DefinitionsImport(broker, dict(definitions), vhost, pause_links)
         self._runner.running_imports += 1
         try:
-            return await self._import(importer, strict, dry_run)
+            given = {"definitions": definitions, "vhost": vhost, "pause_links": pause_links}
+            return await self._import(importer, Step("import_definitions", given), strict, dry_run)
         finally:
             self._runner.running_imports -= 1
             await collect(importer.release())
 
-    async def _import(self, importer: DefinitionsImport, strict: bool, dry_run: bool) -> Result:
+    async def _import(
+        self, importer: DefinitionsImport, step: Step, strict: bool, dry_run: bool
+    ) -> Result:
         # The import would take an object that is being deleted for an existing one.
         await wait_for_running_deletions(self._runner)
         await collect(importer.check())
@@ -102,7 +106,12 @@ class DefinitionsCommands:
         if dry_run:
             return {"imported": {}, "notes": importer.notes, "losses": importer.losses}
         planned = importer.plan.vhosts.values()
-        destroyed = await self._forecast(planned) if self._forecast else {}
+        destroyed = await self._forecast(step, planned) if self._forecast else {}
+        if destroyed:
+            # The targets of dead letters must exist before a limit applies.
+            importer.plan.steps.sort(
+                key=lambda each: each[0].startswith(("policies", "parameters"))
+            )
         position = await self._apply(importer)
         self._runner.administer(lambda broker: log_import(broker, importer))
         await self._runner.wait_durable(position)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import chain
 from typing import Any, Final, final
 
 import anyio.to_thread
@@ -10,22 +11,25 @@ import anyio.to_thread
 from amqbroker.auth.passwords import verify
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.commands.cleanup import wait_for_running_deletions
-from amqbroker.commands.planning.planner import Planner, rows_of
+from amqbroker.commands.planning.planner import IS_FORESEEN, Planner, rows_of
 from amqbroker.commands.registry import BAD_DATA, Commands, On, Rows
 from amqbroker.config.hashes import is_argon2, shown_hash
 from amqbroker.management.access.users import find_user
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError
 from amqbroker.management.lookup import is_text
+from amqbroker.management.plans.codes import DEAD_END, LATER
 from amqbroker.management.plans.deployment import Deployment
 from amqbroker.management.plans.plan import Plan, Step
 from amqbroker.management.plans.pruning import Pruning
 from amqbroker.server.definitions_file import truncate_lines
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
+from amqbroker.text.formats import format_count
 
-# The steps that could destroy messages. `delete_queue` is missing because it has `if_empty`.
-RECHECKED: Final = ("change_queue", "clear_policy", "delete_exchange", "unbind")
+# The removals that need no second plan: a queue is deleted only if it is empty, and pruning keeps
+# whatever a route needs. Planning one would cost as much as all bindings of its destination.
+SAFE_REMOVALS: Final = ("delete_queue", "unbind")
 PASSWORD_FIELDS: Final = ("password", "password_hash", NATIVE_HASH_FIELD)
 
 
@@ -67,21 +71,30 @@ class ApplyCommand:
             trial = await self._planner.make(deployment.trial_steps())
             steps = await collect(deployment.steps(trial.changed))
             await collect(pruning.find_candidates())
-            queues = await self._planner.queue_losses(pruning.threats)
-            exchanges = await self._planner.exchange_losses(pruning.delayed_exchanges)
-            removals = await collect(pruning.steps(queues, exchanges))
+            return rows_of(await self._deploy(deployment, steps, pruning, user, dry_run))
         finally:
             await collect(deployment.release())
-        plan = await self._planner.make(steps + removals, user)
-        # The steps import only a part of the file, and would repeat some of its notes.
-        plan.lists["warnings"] = [x for x in plan.lists["warnings"] if x["code"] != "import"]
-        plan.warn("import", deployment.notes)
-        plan.lists["spared"] = pruning.spared
-        if not dry_run:
-            if not allow_message_loss:
-                _refuse_losses(plan, "nothing was changed")
-            await self._run(plan, steps + removals, allow_message_loss)
-        return rows_of(plan)
+
+    async def _deploy(
+        self, deployment: Deployment, steps: list[Step], pruning: Pruning, user: str, dry_run: bool
+    ) -> Plan:
+        planner, vhosts = self._planner, pruning.vhosts()
+        queues = await planner.counting.queue_losses(pruning.threats)
+        exchanges = await planner.counting.exchange_losses(pruning.delayed_exchanges * bool(vhosts))
+        routing = [*steps, *pruning.policy_steps()] if vhosts else []
+        async with planner.rehearsed(routing, vhosts) as routes:
+            await collect(pruning.mark(routes.graphs, queues, exchanges))
+            plan = await planner.make(steps + await collect(pruning.steps()), user)
+            # The steps import only a part of the file, and would repeat some of its notes.
+            plan.lists["warnings"] = [x for x in plan.lists["warnings"] if x["code"] != "import"]
+            plan.warn("import", deployment.notes)
+            plan.lists["spared"] = await collect(pruning.spared())
+            if not dry_run:
+                if not pruning.allows_loss:
+                    dead_ends = [x["text"] for x in plan.lists["warnings"] if x["code"] == DEAD_END]
+                    _refuse(_losses(plan) + dead_ends, "nothing was changed")
+                await self._run(plan, steps, pruning)
+        return plan
 
     async def _with_current_hashes(self, document: dict[str, Any]) -> dict[str, Any]:
         """Fill in the hashes of the passwords that are omitted or unchanged.
@@ -102,37 +115,47 @@ class ApplyCommand:
             users.append(kept if is_omitted or is_same else entry)
         return document | {"users": users}
 
-    async def _run(self, plan: Plan, steps: list[Step], allow_message_loss: bool) -> None:
-        for number, step in enumerate(steps):
-            progress = f"{number} of {len(steps)} steps were applied before {step.command}"
+    async def _run(self, plan: Plan, steps: list[Step], pruning: Pruning) -> None:
+        total, done = len(steps) + len(await collect(pruning.steps())), 0
+        async for step in paced(chain(steps, pruning.steps())):
+            if step is None:
+                continue
             is_removal = step.command in ("delete_queue", "delete_exchange")
             try:
-                if not allow_message_loss and _may_destroy(step):
-                    # The queues have kept filling since the plan was made.
-                    _refuse_losses(await self._planner.make([step], is_detailed=False), "")
-                await self._commands.run(*step)
+                await self._run_step(step, pruning.allows_loss)
             except ManagementError as error:
                 if is_removal and error.code in (REFUSED, BAD_ARGUMENT) and not error.retryable:
-                    plan.spare(step, error.plain_text)
+                    await collect(pruning.spare(step, error.plain_text))
+                    plan.withdraw(await collect(pruning.spared()))
                 elif not (is_removal and error.code == NOT_FOUND):
+                    progress = f"{done} of {total} steps were applied before {step.command}"
                     text = f"{error.plain_text}\n{progress}: apply the file again to continue"
                     raise ManagementError(error.code, text, retryable=error.retryable) from None
+            done += 1
+
+    async def _run_step(self, step: Step, allows_loss: bool) -> None:
+        is_safe = step.command in SAFE_REMOVALS
+        if not (is_safe or allows_loss) and await self._planner.may_destroy(step):
+            # The queues have kept filling since the plan was made.
+            _refuse(_losses(await self._planner.make([step], is_detailed=False)), "")
+        with IS_FORESEEN.set(is_safe or not allows_loss):
+            await self._commands.run(*step)
 
 
-def _may_destroy(step: Step) -> bool:
-    document = step.arguments.get("definitions", {})
-    return step.command in RECHECKED or "policies" in document or "parameters" in document
+def _losses(plan: Plan) -> list[str]:
+    """Describe each queue or exchange that loses any message, or may lose some."""
+    lines = []
+    for row in plan.lists["losses"]:
+        title = f"{row['kind']} '{row['name']}' in vhost '{row['vhost']}' would lose"
+        if row["dropped"] is None:
+            lines.append(f"{title} an unknown number of messages")
+        elif count := row["dropped"] + row["dead_lettered"] + row["waiting"]:
+            later = f", {row['later']:,} of them {LATER}" if row["later"] else ""
+            lines.append(f"{title} {format_count(count, 'message')}{later}")
+    return lines
 
 
-def _refuse_losses(plan: Plan, outcome: str) -> None:
-    """Raise ManagementError if a plan loses any message, or may lose some."""
-    lines = [
-        f"{row['kind']} '{row['name']}' in vhost '{row['vhost']}' would lose "
-        + ("an unknown number of" if count is None else str(count + row["dead_lettered"]))
-        + " messages"
-        for row in plan.lists["losses"]
-        if (count := row["dropped"]) is None or count + row["dead_lettered"]
-    ]
-    if lines:
+def _refuse(problems: list[str], outcome: str) -> None:
+    if problems:
         advice = ". ".join(filter(None, (outcome, "To accept this, use --allow-message-loss")))
-        raise ManagementError(REFUSED, "\n".join([*truncate_lines(lines), advice]))
+        raise ManagementError(REFUSED, "\n".join([*truncate_lines(problems), advice]))

@@ -394,6 +394,16 @@ class DeadLettering(TimerTarget):
             count += len({each.pending for each in letters if each.pending.queue is queue})
         return count
 
+    def awaited_targets(self, queue: Queue) -> dict[QueueEntry, list[str] | None]:
+        """Map a queue's blocked dead letters to their targets, or to None if one has its copy."""
+        found: dict[QueueEntry, list[str] | None] = {}
+        for letter in self._all_blocked() if queue.blocked_dead_letters() > 0 else []:
+            pending = letter.pending
+            if pending.queue is queue:
+                names = [*(found.get(pending.entry) or []), letter.target.name]
+                found[pending.entry] = None if pending.served or pending.served_earlier else names
+        return found
+
     def purge(self, queue: Queue) -> int:
         """Drop a queue's waiting dead letters, unless they are `at-least-once`. Return their
         number.

@@ -150,7 +150,7 @@ def _restore_vhost(broker: Broker, name: str, table: Table) -> None:
 def _restore_exchange(vhost: VirtualHost, name: str, table: Table) -> None:
     arguments = table["arguments"]
     assert isinstance(arguments, dict), name
-    vhost.exchanges[name] = make_exchange(
+    exchange = vhost.exchanges[name] = make_exchange(
         name,
         str(table["type"]),
         True,
@@ -158,6 +158,7 @@ def _restore_exchange(vhost: VirtualHost, name: str, table: Table) -> None:
         table["internal"] is True,
         arguments,
     )
+    vhost.alternate_routes.put(name, exchange.alternate)
 
 
 def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) -> Queue:
@@ -168,6 +169,7 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
         vhost.add_delay_queue(queue)
         return queue
     vhost.queues[name] = queue
+    vhost.index_route(queue)
     queue.vhost = vhost
     broker.context.census.add(queue)
     broker.start_expiry(vhost, queue)

@@ -10,6 +10,7 @@ from typing import Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.management.findings import advice, clients, kinds
+from amqbroker.management.findings.dead_ends import dead_ends
 from amqbroker.management.findings.queue_problems import chosen_name
 from amqbroker.management.findings.report import Row, is_normal
 from amqbroker.management.findings.samples import sampled_problems
@@ -54,7 +55,11 @@ class ExtendedFindings:
         yield from map(self._inspect_client, list(broker.clients.values()))
         yield from self._sample_queues()
         errors = clients.ClientFindings(broker, self._name, notes=True)
-        vhosts = filter(None, map(broker.vhosts.get, list(self._vhosts or broker.vhosts)))
+        vhosts = list(filter(None, map(broker.vhosts.get, self._vhosts or broker.vhosts)))
+        for found in dead_ends(broker, vhosts, self._name):
+            if found is not None:
+                self._add([*found[0], "", ""], object=found[1])
+            yield None
         yield from map(errors.inspect, vhosts)
         for row in errors.rows():
             self._add(row, is_note=True, **dict(zip(clients.COLUMNS, row, strict=True)))

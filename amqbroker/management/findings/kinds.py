@@ -51,6 +51,7 @@ REMOTE_GUEST: Final = "remote_guest"  # Other hosts can log in to a node as gues
 # Findings that are sought only for a list, and have no metrics (samples.py).
 PRIORITY_IGNORED: Final = "priority_ignored"  # `count` sampled messages have a useless priority.
 EXPIRY_DELAYED: Final = "expiry_delayed"  # `count` sampled messages cannot expire on time.
+DEAD_END: Final = "dead_end"  # The dead-letter or alternate route of `count` objects ends nowhere.
 NEVER_ACKNOWLEDGED: Final = "never_acknowledged"  # `count` redeliveries, and not one ack.
 UNEVEN: Final = "uneven"  # One consumer holds `count` messages while another has none.
 CHANNEL_LEAK: Final = "channel_leak"  # A connection has `count` channels.

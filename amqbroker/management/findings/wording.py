@@ -106,6 +106,8 @@ TEMPLATES: Final = {
     "expiry_delayed": "{Queue} holds at least {n:message} with a short `expiration` behind one that"
     " lives longer | Messages expire only at the head of a queue. Use a queue for each delay, or a "
     "delayed exchange",
+    "dead_end": "{Exchange} has a route that ends nowhere: {reason} | Declare and bind the target, "
+    "or correct the route",
     "never_acknowledged": "{Queue} has redelivered {n:message}, and no consumer has acknowledged "
     "any | If the workers fail at them, fix that, or set a delivery limit and a dead-letter "
     "exchange. If they succeed, they forget to acknowledge",

@@ -14,16 +14,17 @@ from amqbroker.auth.users import ADMINISTRATOR, User
 from amqbroker.core.broker import Broker
 from amqbroker.core.events.audit import POLICYMAKER
 from amqbroker.errors import AmqpError
-from amqbroker.exchanges.base import freeze
+from amqbroker.exchanges.base import EXCHANGE, Destination, freeze
+from amqbroker.exchanges.base import QUEUE as QUEUE_KIND
 from amqbroker.management.definitions.export import (
     PAUSED_FIELD,
     PRODUCT,
-    export_vhost_items,
 )
 from amqbroker.management.definitions.fields import IGNORED_FIELDS
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.management.errors import ACCESS_REFUSED, ManagementError, invalid_request_error
+from amqbroker.management.listed_bindings import ListedBindings
 from amqbroker.management.parameters import COMPONENTS, VHOST_LIMITS, link_author
 from amqbroker.management.plans.plan import Identity, Item, Step, identity_of
 from amqbroker.queues.rules.policies import Policy
@@ -45,9 +46,10 @@ class Deployment:
         self.notes: list[str] = []
         # The user whose rights apply, or None for all rights.
         self.user = None if user is None or ADMINISTRATOR in user.tags else user
-        # The exported entries of the document's virtual hosts, and the objects that it declares.
-        self.existing: dict[Identity, Item] = {}
-        self.declared: dict[Identity, None] = {}
+        # The document's virtual hosts and entries.
+        self.vhosts: list[str] = []
+        self.declared: dict[Identity, Item] = {}
+        self._listed: dict[tuple[str, str, Destination], ListedBindings] = {}
         self._vhost = vhost
         self._header: Item = {}
         self._topology: list[Entry] = []
@@ -85,10 +87,7 @@ class Deployment:
         if self.problems:
             return
         for name, planned in plan.vhosts.items():
-            exists = name in self.broker.vhosts
-            for section, item in export_vhost_items(self.broker, name) if exists else ():
-                self.existing[identity_of(section, item | {"vhost": name})] = item
-                yield None
+            self.vhosts.append(name)
             real = self.broker.vhosts.get(name)
             for operator in False, True:
                 kind = "operator_policies" if operator else "policies"
@@ -101,7 +100,7 @@ class Deployment:
 
     def _add_policy(self, vhost: str, operator: bool, new: Policy, old: Policy | None) -> None:
         if new is not old and not operator:
-            self.declared["policies", vhost, new.name] = None
+            self.declared["policies", vhost, new.name] = {}
         if old is None or freeze(_policy_fields(new)) != freeze(_policy_fields(old)):
             self._require(ADMINISTRATOR if operator else POLICYMAKER, f"policy '{new.name}'")
             self._policies.append((vhost, operator, new))
@@ -110,7 +109,7 @@ class Deployment:
         assert self._importer is not None
         identity, component = identity_of(section, item), item.get("component")
         if section in TOPOLOGY:
-            if identity not in self.existing and identity not in self.declared:
+            if identity not in self.declared and not self._exists(section, item):
                 self._topology.append((section, item))
         elif section == "parameters" and component in COMPONENTS:
             self._require(POLICYMAKER, "links")
@@ -120,7 +119,22 @@ class Deployment:
             self._links.append((section, item))
         elif section != "policies" and component != OPERATOR_POLICY:
             self._access.append((section, item))
-        self.declared[identity] = None
+        self.declared[identity] = item
+
+    def _exists(self, section: str, item: Item) -> bool:
+        if (vhost := self.broker.vhosts.get(item["vhost"])) is None:
+            return False
+        if section == "parameters":
+            return (item["component"], item["name"]) in vhost.parameters
+        if section != "bindings":
+            return item["name"] in (vhost.queues if section == "queues" else vhost.exchanges)
+        if (source := vhost.exchanges.get(item["source"])) is None:
+            return False
+        end, key = destination_of(item), item["routing_key"]
+        listed = self._listed.setdefault(
+            (vhost.name, source.name, end), ListedBindings(source, end)
+        )
+        return source.find(end, key, listed.arguments_for(key, item["arguments"])) is not None
 
     def _import(self, entries: list[Entry]) -> list[Step]:
         document = dict(self._header)
@@ -138,7 +152,7 @@ class Deployment:
         steps, author = [], link_author(self.user)
         for _, item in entries:
             named = {key: item[key] for key in ("vhost", "component", "name")}
-            if item.get(PAUSED_FIELD) and identity_of("parameters", item) not in self.existing:
+            if item.get(PAUSED_FIELD) and not self._exists("parameters", item):
                 self._require(ADMINISTRATOR, f"the paused link '{item['name']}'")
             steps.append(Step("set_parameter", named | {"value": item["value"], "author": author}))
         return steps
@@ -198,10 +212,15 @@ class Deployment:
     def release(self) -> Iterator[None]:
         """Free the large tables piece by piece."""
         yield from self._importer.release() if self._importer else ()
-        for table in (self.existing, self.declared):
+        for table in (self._listed, self.declared):
             while table:
                 table.popitem()
                 yield None
+
+
+def destination_of(binding: Item) -> Destination:
+    kind = QUEUE_KIND if binding["destination_type"] == "queue" else EXCHANGE
+    return Destination(kind, binding["destination"])
 
 
 def _policy_fields(policy: Policy) -> Item:

@@ -6,6 +6,7 @@ the objects that its commands name, and those that could be deleted along with t
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from random import Random
 from typing import Any, Final, final
@@ -21,11 +22,23 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.consistent_hash import PARTITIONS, PARTITIONS_MAX
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.management.route_graph import own_queues
 from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.tables import decode_table
 
 # The arguments of commands, and the fields of definitions, that may name a queue or an exchange.
 NAME_FIELDS: Final = ("name", "source", "destination")
+
+
+@final
+class Copies:
+    """The queues, exchanges and bindings that were copied from one virtual host."""
+
+    def __init__(self) -> None:
+        self.objects: dict[Destination, None] = {}
+        self.queue_count = 0
+        # Each with the name of its source.
+        self.bindings: list[tuple[str, Binding]] = []
 
 
 @final
@@ -41,8 +54,7 @@ class Draft:
         self.broker.now = real.now
         self.broker.authenticators = real.authenticators
         self.broker.global_parameters.update(real.global_parameters)
-        # The queues that were copied, by virtual host.
-        self._copied: dict[str, set[str]] = {}
+        self.copies: defaultdict[str, Copies] = defaultdict(Copies)
         self._included: set[tuple[str, Destination, bool]] = set()
 
     def include(self, command: str, arguments: Mapping[str, Any]) -> Iterator[None]:
@@ -51,9 +63,11 @@ class Draft:
         if "value" in arguments or "component" in arguments:
             # A link may name any virtual host.
             for each in list(self.real.vhosts):
-                self._include_vhost(each)
+                self.include_vhost(each)
                 yield None
-        if command == "delete_vhost":
+        if command == "delete_vhost" and name in self.real.vhosts:
+            for _, link in list(self.real.vhosts[name].parameters):
+                yield from self._include_own_queues(name, link)
             for user in list(self.real.users.users.values()):
                 if name in user.permissions or name in user.topic_permissions:
                     self._include_user(user.name)
@@ -71,10 +85,12 @@ class Draft:
         for each in (fields.get("name"), fields.get("user"), fields.get("author"), vhost):
             if isinstance(each, str):
                 self._include_user(each)
-                self._include_vhost(each)
+                self.include_vhost(each)
                 yield None
         if not isinstance(vhost, str) or vhost not in self.broker.vhosts:
             return
+        if isinstance(link := fields.get("name"), str):
+            yield from self._include_own_queues(vhost, link)
         names = [strip_line_ends(x) for x in map(fields.get, NAME_FIELDS) if isinstance(x, str)]
         table = fields.get("arguments")
         if names and isinstance(table, dict) and isinstance(count := table.get(PARTITIONS), int):
@@ -82,13 +98,21 @@ class Draft:
         wanted = [Destination(kind, name) for name in names for kind in (QUEUE, EXCHANGE)]
         yield from self._include_topology(vhost, wanted, is_deletion)
 
+    def _include_own_queues(self, vhost: str, link: str) -> Iterator[None]:
+        for each in own_queues(self.real.vhosts.get(vhost), link):
+            if each.vhost in self.real.vhosts:
+                self.include_vhost(each.vhost)
+                yield from self._include_topology(
+                    each.vhost, [Destination(QUEUE, each.name)], False
+                )
+
     def _include_user(self, name: str) -> None:
         user = self.real.users.get(name)
         if user is not None and self.broker.users.get(name) is None:
             table: Table = dict(decode_table(encoding.user_value(user), 0))
             self.broker.users.put(read_user(self.broker, name, table))
 
-    def _include_vhost(self, name: str) -> None:
+    def include_vhost(self, name: str) -> None:
         real = self.real.vhosts.get(name)
         if real is None or name in self.broker.vhosts:
             return
@@ -119,7 +143,7 @@ class Draft:
                 self._copy_queue(real, copy, target.name)
             else:
                 exchange = sources[target.name] = real.exchanges[target.name]
-                _copy_exchange(copy, exchange)
+                self._copy_exchange(copy, exchange)
                 if may_go or exchange.auto_delete:
                     bindings += [(exchange.name, each) for each in exchange.bindings()]
                 partitions = partition_names(exchange)
@@ -127,9 +151,10 @@ class Draft:
             yield None
             for name, binding in bindings:
                 end = Destination(binding.destination.kind, binding.destination.name)
-                source = _copy_exchange(copy, sources[name])
+                source = self._copy_exchange(copy, sources[name])
                 if source.find(end, binding.key, binding.arguments) is None:
                     copy.restore_binding(name, Binding(end, binding.key, binding.arguments))
+                    self.copies[vhost].bindings.append((name, binding))
                 yield None
 
     def _copy_queue(self, real: VirtualHost, copy: VirtualHost, name: str) -> None:
@@ -138,17 +163,25 @@ class Draft:
             flags = old.durable, old.auto_delete, old.owner
             new, _ = self.broker.create_queue(copy, name, *flags, old.arguments, "", False)
             new.set_settings(old.settings())
-            self._copied.setdefault(real.name, set()).add(name)
+            self.copies[real.name].objects[Destination(QUEUE, name)] = None
+            self.copies[real.name].queue_count += 1
+
+    def _copy_exchange(self, vhost: VirtualHost, old: Exchange) -> Exchange:
+        if old.name not in vhost.exchanges:
+            flags = old.durable, old.auto_delete, old.internal
+            vhost.add_exchange(make_exchange(old.name, old.type_name, *flags, old.arguments))
+            self.copies[vhost.name].objects[Destination(EXCHANGE, old.name)] = None
+        return vhost.exchanges[old.name]
 
     def newest_queue(self, vhost: VirtualHost) -> str:
         """Return the name of the last queue that a command has created, or ""."""
         name = next(reversed(vhost.queues), "")
-        return "" if name in self._copied.get(vhost.name, ()) else name
+        return "" if Destination(QUEUE, name) in self.copies[vhost.name].objects else name
 
     def missing_queue_count(self, vhost: VirtualHost) -> int:
         """Return the number of a virtual host's queues that were not copied."""
         real = self.real.vhosts.get(vhost.name)
-        return 0 if real is None else len(real.queues) - len(self._copied.get(vhost.name, ()))
+        return 0 if real is None else len(real.queues) - self.copies[vhost.name].queue_count
 
     def release(self) -> Iterator[None]:
         """Free the copies piece by piece. Only the deletion of a queue breaks its cycles."""
@@ -156,6 +189,10 @@ class Draft:
         while self._included:
             self._included.pop()
             yield None
+        for each in self.copies.values():
+            while each.bindings:
+                each.bindings.pop()
+                yield None
         for vhost in list(broker.vhosts.values()):
             VhostDeletion(broker, vhost).start()
             yield from self.run_jobs()
@@ -170,10 +207,3 @@ class Draft:
             yield None
             if not self.broker.scheduler.has_work():
                 return
-
-
-def _copy_exchange(vhost: VirtualHost, old: Exchange) -> Exchange:
-    if old.name not in vhost.exchanges:
-        flags = old.durable, old.auto_delete, old.internal
-        vhost.add_exchange(make_exchange(old.name, old.type_name, *flags, old.arguments))
-    return vhost.exchanges[old.name]

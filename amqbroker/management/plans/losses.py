@@ -1,24 +1,26 @@
-"""Counts the messages that a change would take from a queue. Only its leader knows them."""
+"""Counts the messages that a change would take from a queue. Only its leader knows them.
+
+A count describes the queue at rest: its consumers have returned their messages, and every delay has
+ended. It omits what the queue would then lose without the change too.
+"""
 
 from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.vhost import VirtualHost
-from amqbroker.exchanges.base import QUEUE
 from amqbroker.management.actions import check_is_leader, find_deletable_queue
 from amqbroker.management.search.collectors import Collector, Match, Position
-from amqbroker.queues.limits.length_limits import excess_under
+from amqbroker.queues.limits.length_limits import excess_under, limited_size, limited_states
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.queues.state_names import DEAD_LETTERING
-from amqbroker.queues.states import count_in
+from amqbroker.queues.states import count_in, held_count
 from amqbroker.queues.streams import retention
 
 # A limit on bytes that drops more than about this many messages is estimated from their mean size.
@@ -26,8 +28,9 @@ MEASURED_MAX: Final = 100_000
 
 # What a change does to a queue, as JSON. `delete` has the conditions of a deletion, `purge` is
 # true, and `rules` lists the arguments and the merged policy that the queue has after each command.
-# `arrivals` is the most dead letters that the change can send to the queue.
-Threat = dict[str, Any]
+# With `headers`, the queue describes its dead letters, including the values of these headers.
+type Threat = dict[str, Any]
+THREAT_KEYS: Final = frozenset(("delete", "purge", "rules", "headers"))
 
 
 @dataclass
@@ -39,28 +42,73 @@ class Loss:
     unacknowledged: int = 0
     consumers: int = 0
     is_estimate: bool = False
+    # The new dead letters that stay in the queue, because no target takes them.
+    waiting: int = 0
+    # The part of all these messages that goes only when a timer ends or a consumer returns it.
+    later: int = 0
 
     def messages(self) -> int:
-        return self.dropped + self.dead_lettered
+        return self.dropped + self.dead_lettered + self.waiting
+
+    def add(self, other: Loss) -> None:
+        self.dropped += other.dropped
+        self.later += other.later
+        self.is_estimate |= other.is_estimate
+
+
+@dataclass
+class Stake:
+    """A leader's answer. `loss` counts every new dead letter as dead-lettered (see fates.py)."""
+
+    loss: Loss
+    # The messages that count towards the queue's limits at rest, or None if that is unknown.
+    length: int | None = None
+    has_consumers: bool = False
+    # The values of each `Letters` (letters.py).
+    letters: list[Any] = field(default_factory=list)
 
 
 def may_discard(queue: Queue, new: Rules) -> bool:
-    """Return whether new rules could remove messages from a queue at once.
+    """Return whether new rules could cost a queue messages, except by a change of its route.
 
     A new TTL cannot, because messages keep their deadlines.
     """
     old = queue.rules
     if new.queue_type.retains_messages:
         return retention.has_limits(new) and _limits(new) != _limits(old)
+    if gains_expiry(queue, new):
+        return True
+    if queue.role != REMOTE_LEADER and held_count(queue) == 0:
+        return False
     drops_head = new.overflow == DROP_HEAD and new.has_length_limit()
     if drops_head and queue.role != REMOTE_LEADER:
-        drops_head = any(excess_under(queue, new))
-    return (drops_head and _limits(new) != _limits(old)) or new.at_most_once > old.at_most_once
+        drops_head = any(excess_under(queue, new, is_at_rest=True))
+    return (
+        (drops_head and _limits(new) != _limits(old))
+        or is_lower(new.delivery_limit, old.delivery_limit)
+        or (new.at_most_once, old.keeps_dead_letters) > (old.at_most_once, new.keeps_dead_letters)
+    )
+
+
+def may_lose_arrivals(queue: Queue, new: Rules) -> bool:
+    """Return whether new rules could cost a queue some of the dead letters that it will get."""
+    is_limited = new.has_length_limit() and _limits(new) != _limits(queue.rules)
+    return is_limited or gains_expiry(queue, new)
 
 
 def _limits(rules: Rules) -> tuple[object, ...]:
     sizes = rules.max_length, rules.max_length_bytes, rules.max_age_ms
     return *sizes, rules.overflow, rules.keeps_dead_letters, rules.backoff is None
+
+
+def is_lower(new: int, old: int) -> bool:
+    return new != NO_LIMIT and (old == NO_LIMIT or new < old)
+
+
+def gains_expiry(queue: Queue, new: Rules) -> bool:
+    """Return whether new rules delete an unused queue that would otherwise last longer."""
+    is_temporary = queue.auto_delete or queue.owner != 0
+    return is_lower(new.expires_ms, queue.rules.expires_ms) and not is_temporary
 
 
 def loss_by_removal(broker: Broker, queue: Queue, threat: Threat) -> Loss:
@@ -79,32 +127,6 @@ def loss_by_removal(broker: Broker, queue: Queue, threat: Threat) -> Loss:
     return Loss()
 
 
-def dead_letter_targets(vhost: VirtualHost, rules: Rules) -> list[Queue]:
-    """Return the queues that dead letters may reach, and in which they may displace messages."""
-    first, key = vhost.exchanges.get(rules.dead_letter_exchange or ""), rules.dead_letter_key
-    if first is None:
-        return []
-    result = None if key is None else vhost.find_queues(first, [key], None)
-    if result is not None and not result.depends_on_headers:
-        targets = result.queues
-    else:
-        targets, exchanges, seen = [], [first], {first.name}
-        for exchange in exchanges:
-            bound = [each.destination for each in exchange.bindings()]
-            targets += [vhost.queues[each.name] for each in bound if each.kind == QUEUE]
-            names = {exchange.alternate, *(each.name for each in bound if each.kind != QUEUE)}
-            exchanges += [vhost.exchanges[x] for x in names - seen if x in vhost.exchanges]
-            seen.update(filter(None, names))
-    return [x for x in targets if x.rules.overflow == DROP_HEAD and x.rules.has_length_limit()]
-
-
-def loss_by_arrivals(queue: Queue, count: int) -> Loss:
-    """Return the most messages that `count` dead letters of unknown sizes can displace."""
-    rules, total = queue.rules, int(queue.ready_count()) + count
-    excess = total if rules.max_length_bytes != NO_LIMIT else max(total - rules.max_length, 0)
-    return Loss(excess) if rules.dead_letter_exchange is None else Loss(0, excess)
-
-
 def rules_from(arguments: Mapping[str, object], definition: Mapping[str, object]) -> Rules:
     """Return the rules for an item of a threat's `rules`."""
     return Rules(dict(arguments), Policy("", "", ALL, 0, dict(definition)))
@@ -112,21 +134,21 @@ def rules_from(arguments: Mapping[str, object], definition: Mapping[str, object]
 
 @final
 class Overflow(Collector):
-    """The messages that new rules would remove from the head of a queue.
+    """The messages that some rules would remove from the head of a queue.
 
-    If `needs_sizes`, pass it to a search of the ready messages before calling `loss`.
+    If `needs_sizes`, pass it to a search of the messages in `states` before calling `count`.
     """
 
     is_idempotent = False
 
-    def __init__(self, queue: Queue, rules: Rules) -> None:
-        self._queue, self._rules = queue, rules
-        self._count, self._bytes = map(int, excess_under(queue, rules))
+    def __init__(self, queue: Queue, rules: Rules, is_at_rest: bool) -> None:
+        self.states = limited_states(queue, rules, is_at_rest)
+        self._count, self._bytes = map(int, excess_under(queue, rules, is_at_rest))
         # The first messages, which together just cover the excess of bytes.
         self._head: list[tuple[Position, int]] = []
         self._head_bytes = 0
-        total = max(int(queue.ready_bytes()), 1)
-        self._estimate = -(-self._bytes * int(queue.ready_count()) // total)
+        length, size = limited_size(queue, rules, is_at_rest)
+        self._estimate = -(-self._bytes * int(length) // max(int(size), 1))
         # With default priorities, the oldest message is dropped, which a search cannot tell.
         is_mixed = queue.has_default_priorities() and len(queue.lines()) > 1
         self.needs_sizes = 0 < self._estimate <= MEASURED_MAX and not is_mixed
@@ -140,14 +162,8 @@ class Overflow(Collector):
         if self._head_bytes >= self._bytes:
             self.bound = self._head[-1][0]
 
-    def loss(self) -> Loss:
-        queue, rules = self._queue, self._rules
-        if queue.stream is not None:
-            return Loss(queue.stream.count_beyond_limits(rules))
-        is_estimate = self._head_bytes < self._bytes
-        count = max(self._count, self._estimate if is_estimate else len(self._head))
-        loss = Loss(count) if rules.dead_letter_exchange is None else Loss(0, count)
-        if rules.at_most_once and not queue.rules.at_most_once:
-            loss.dropped += count_in(queue, DEAD_LETTERING)
-        loss.is_estimate = is_estimate
-        return loss
+    def is_estimate(self) -> bool:
+        return self._head_bytes < self._bytes
+
+    def count(self) -> int:
+        return max(self._count, self._estimate if self.is_estimate() else len(self._head))

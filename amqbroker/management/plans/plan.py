@@ -7,11 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, final
 
 from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, User
+from amqbroker.core.broker import Broker
 from amqbroker.core.events.audit import MANAGEMENT, MONITORING, POLICYMAKER
 from amqbroker.core.names import strip_line_ends
 from amqbroker.core.topology.partitions import partition_names
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.exchanges.base import freeze
+from amqbroker.exchanges.base import QUEUE, freeze
 from amqbroker.management.definitions.export import (
     EARLIER_ARGUMENTS_FIELD,
     PRIORITIES_FIELD,
@@ -21,8 +22,17 @@ from amqbroker.management.definitions.export import (
 from amqbroker.management.definitions.fields import IDENTITY_KEYS
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.management.parameters import VHOST_LIMITS
+from amqbroker.management.plans.codes import AUTO_DELETE
 from amqbroker.management.plans.draft import Draft
-from amqbroker.management.plans.losses import Loss, Threat, may_discard
+from amqbroker.management.plans.losses import Loss, Threat, may_discard, may_lose_arrivals
+from amqbroker.management.plans.planned_graph import PlannedGraph
+from amqbroker.management.route_graph import (
+    LinkEnds,
+    RouteGraph,
+    dead_letter_routes,
+    find_link_ends,
+    link_texts,
+)
 from amqbroker.management.values import table_to_json
 from amqbroker.queue_options import OPTIONS
 from amqbroker.queues.queue import Queue
@@ -30,6 +40,7 @@ from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import Policy, effective_definition, effective_value
 from amqbroker.sessions.access.permissions import may_still_consume
 from amqbroker.sessions.client import Client
+from amqbroker.text.formats import format_names
 from amqbroker.text.redaction import without_secrets
 
 Item = dict[str, Any]
@@ -58,10 +69,6 @@ class Step(NamedTuple):
             k: x[:] if isinstance(x, list) else x for k, x in self.arguments["definitions"].items()
         }
         return Step(self.command, self.arguments | {"definitions": lists})
-
-
-def spared_item(section: str, vhost: str, name: str, reason: str) -> Item:
-    return {"section": section, "vhost": vhost, "name": name, "reason": reason}
 
 
 def identity_of(section: str, entry: Mapping[str, Any]) -> Identity:
@@ -94,11 +101,15 @@ class Plan:
         self._withdrawn: set[Identity] = set()
         self._before: dict[Identity, Item] = {}
         self._users: list[str] = []
+        self._named_exchanges: set[Place] = set()
         self._exchanges: dict[str, list[str]] = {}
         # For each virtual host, its policies after the last command.
         self._policies: dict[str, list[Policy]] = {}
-        # The latest rules of the queues that a changed policy matches, or whose arguments changed.
-        self._rules: dict[Queue, Rules] = {}
+        # By virtual host, the latest rules of the queues that a changed policy matches, or whose
+        # arguments changed.
+        self.new_rules: dict[str, dict[str, Rules]] = {}
+        # The routes of each virtual host that the commands concern and do not delete.
+        self.graphs: dict[str, PlannedGraph] = {}
 
     def begin(self) -> Iterator[None]:
         broker = self.draft.broker
@@ -127,6 +138,7 @@ class Plan:
         if command == "purge_queue":
             self.threats.setdefault((vhost, name), {})["purge"] = True
         elif command == "delete_exchange":
+            self._named_exchanges.add((vhost, strip_line_ends(name)))
             real = self.draft.real.vhosts.get(vhost)
             exchange = real and real.exchanges.get(strip_line_ends(name))
             # An exchange takes its partitions with it only if they are empty.
@@ -148,7 +160,7 @@ class Plan:
         if planned is None or copy is None:
             self.threats.setdefault((vhost, name), {})["delete"] = conditions
         elif real is not None and name in real.queues:
-            self._set_rules(vhost, real.queues[name], copy, planned.rules_for(copy))
+            self._set_rules(vhost, real.queues[name], planned.rules_for(copy))
 
     def observe_policies(self, planned: VirtualHost, old: list[Policy] | None) -> Iterator[None]:
         """Find the queues that the changed policies match. `old` defaults to the broker's."""
@@ -168,16 +180,31 @@ class Plan:
                 key = repr(copy.arguments), *(each.for_queue(name, kind) for each in policies)
                 if key not in shared:
                     shared[key] = planned.rules_for(copy)
-                self._set_rules(real.name, queue, copy, shared[key])
+                self._set_rules(real.name, queue, shared[key])
             yield None
 
-    def _set_rules(self, vhost: str, queue: Queue, copy: Queue, rules: Rules) -> None:
-        if self.is_detailed:
-            self._rules[queue] = rules
+    def _set_rules(self, vhost: str, queue: Queue, rules: Rules) -> None:
+        self.new_rules.setdefault(vhost, {})[queue.name] = rules
         if may_discard(queue, rules):
+            self.add_rules(self.threats.setdefault((vhost, queue.name), {}), vhost, queue)
+
+    def add_rules(self, threat: Threat, vhost: str, queue: Queue) -> None:
+        """Add a queue's latest rules to a threat, if it has new ones."""
+        if (rules := self.new_rules.get(vhost, {}).get(queue.name)) is not None:
+            planned = self.draft.broker.vhosts.get(vhost)
+            copy = planned.queues.get(queue.name, queue) if planned else queue
             definition = effective_definition(rules.policy, rules.operator_policy)
-            threat = self.threats.setdefault((vhost, queue.name), {})
-            threat.setdefault("rules", []).append([table_to_json(copy.arguments), definition])
+            item = [table_to_json(copy.arguments), definition]
+            if item not in threat.setdefault("rules", [])[-1:]:
+                threat["rules"].append(item)
+
+    def rerouted_queues(self) -> Iterator[Queue | None]:
+        """Yield the queues whose new rules change their dead letters, or those that they get."""
+        for vhost, changed in self.new_rules.items():
+            for name, rules in changed.items():
+                if queue := queue_in(self.draft.real, vhost, name):
+                    is_new = dead_letter_routes(rules) != dead_letter_routes(queue.rules)
+                    yield queue if is_new or may_lose_arrivals(queue, rules) else None
 
     def finish(self) -> Iterator[None]:
         """List the changed definitions and queues, and find the deleted objects."""
@@ -186,7 +213,11 @@ class Plan:
         for vhost, names in self._exchanges.items():
             planned = broker.vhosts.get(vhost)
             if planned is not None:
-                self.deleted_exchanges += [(vhost, x) for x in names if x not in planned.exchanges]
+                gone = [name for name in names if name not in planned.exchanges]
+                self.deleted_exchanges += [(vhost, name) for name in gone]
+                if unnamed := [x for x in gone if (vhost, x) not in self._named_exchanges]:
+                    title = format_names("auto-delete exchange", unnamed)
+                    self.warn(AUTO_DELETE, [f"with the last binding, {title} will be deleted too"])
             elif vhost in real.vhosts:
                 yield from self._delete_contents(real.vhosts[vhost])
             yield None
@@ -197,9 +228,36 @@ class Plan:
         for identity in list(self._before):
             self._add_change(identity, self._before.pop(identity), None)
             yield None
-        for queue in list(self._rules):
-            self._add_queue(queue, self._rules.pop(queue))
-            yield None
+        for vhost, changed in self.new_rules.items() if self.is_detailed else ():
+            for name, rules in changed.items():
+                if vhost in broker.vhosts and (queue := queue_in(real, vhost, name)):
+                    self._add_queue(queue, rules)
+                yield None
+
+    def find_routes(self, links: LinkEnds) -> Iterator[None]:
+        """Fill in `graphs`. `links` has the broker's present links."""
+        draft, planned_links = self.draft, links
+        if self._changes_links():
+            planned = draft.real.vhosts | draft.broker.vhosts
+            planned_links = yield from find_link_ends(link_texts(planned))
+        for name, copy in list(draft.broker.vhosts.items()):
+            before = RouteGraph(draft.real.vhosts.get(name) or VirtualHost(name, None), links)
+            rules = self.new_rules.get(name, {})
+            graph = PlannedGraph(before, copy, draft.copies[name], rules, planned_links)
+            self.graphs[name] = graph
+            yield from graph.compare()
+            for each in graph.deleted:
+                # Such as the queue of a shovel.
+                if each.kind == QUEUE:
+                    self.threats.setdefault((name, each.name), {}).setdefault("delete", [False] * 2)
+                yield None
+
+    def _changes_links(self) -> bool:
+        real = self.draft.real.vhosts
+        return any(
+            each.parameters != (real[name].parameters if name in real else {})
+            for name, each in self.draft.broker.vhosts.items()
+        )
 
     def _delete_contents(self, vhost: VirtualHost) -> Iterator[None]:
         """Add the contents of a deleted virtual host, most of which the draft lacks."""
@@ -276,11 +334,11 @@ class Plan:
                 self.add_deletion(queue)
             yield None
 
-    def spare(self, step: Step, reason: str) -> None:
-        """Withdraw the deletion of a queue or an exchange that has come into use."""
-        kind, vhost = step.command.removeprefix("delete_"), step.arguments["vhost"]
-        self._withdrawn.add((kind, vhost, step.arguments["name"]))
-        self.lists["spared"].append(spared_item(f"{kind}s", vhost, step.arguments["name"], reason))
+    def withdraw(self, spared: list[Item]) -> None:
+        """Replace the spared objects, and omit the deletion of those that are new among them."""
+        known = {(x["section"], x["vhost"], x["name"]) for x in self.lists["spared"]}
+        self._withdrawn |= {(x["section"], x["vhost"], x["name"]) for x in spared} - known
+        self.lists["spared"] = spared
 
     def add_loss(self, kind: str, place: Place, loss: Loss | None) -> None:
         """Record the loss of a queue or a delayed exchange. None means that it is unknown."""
@@ -292,6 +350,13 @@ class Plan:
             self.totals["dropped"] += loss.dropped
             self.totals["dead_lettered"] += loss.dead_lettered
             self.lists["losses"].append(row | vars(loss))
+
+    def omit_loss(self, vhost: str, queue: str) -> None:
+        """Leave a deleted queue's own messages out of the totals."""
+        for row in self.lists["losses"]:
+            if (row["kind"], row["vhost"], row["name"]) == ("queue", vhost, queue):
+                self.totals["dropped"] -= row["dropped"] or 0
+                self.totals["unknown"] -= row["dropped"] is None
 
     def warn(self, code: str, texts: Iterable[str]) -> None:
         self.lists["warnings"] += [{"code": code, "text": text} for text in texts]
@@ -314,24 +379,29 @@ class Plan:
             items.reverse()
             while items:
                 item = items.pop()
-                if not (self._withdrawn and _subject_of(section, item) in self._withdrawn):
+                if not self._withdrawn or self._withdrawn.isdisjoint(_subjects_of(section, item)):
                     yield [section, item]
 
     def release(self) -> Iterator[None]:
         """Free the large tables piece by piece, except for the lists."""
-        for table in (self.threats, self._before, self._rules):
+        tables: list[dict[Any, Any]] = [self.threats, self._before, *self.new_rules.values()]
+        for table in tables:
             while table:
                 table.popitem()
                 yield None
         yield from self.draft.release()
 
 
-def _subject_of(section: str, item: Item) -> Identity:
-    """Return the queue or exchange whose deletion causes an item of a plan."""
+def _subjects_of(section: str, item: Item) -> list[Identity]:
+    """Return the objects whose deletion may cause an item of a plan."""
+    sections = [f"{item['kind']}s"] if section == "losses" else []
     if section == "changes" and item["action"] == DELETE:
-        kind = item["old"].get("destination_type", item["section"].removesuffix("s"))
-        return kind, item["vhost"], item["name"]
-    return (item["kind"], item["vhost"], item["name"]) if section == "losses" else ()
+        sections = [item["section"], f"{item['old'].get('destination_type')}s"]
+    return [(each, item["vhost"], item["name"]) for each in sections]
+
+
+def queue_in(broker: Broker, vhost: str, name: str) -> Queue | None:
+    return broker.vhosts[vhost].queues.get(name) if vhost in broker.vhosts else None
 
 
 def _all_policies(vhost: VirtualHost) -> list[Policy]:

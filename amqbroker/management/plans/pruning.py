@@ -2,252 +2,412 @@
 
 Queues, exchanges, policies and links match the pattern by their names, and a binding by the name of
 its destination. Users, permissions, virtual hosts, limits and operator policies are never removed.
+
+This works like a garbage collector. Whatever is in use or is no candidate survives, and so does all
+that a survivor leads to (management/route_graph.py).
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Generator, Iterator, Mapping
-from typing import Final, cast, final
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from graphlib import CycleError, TopologicalSorter
+from typing import Final, NamedTuple, cast, final
 
 from amqbroker.auth.permissions import CONFIGURE
 from amqbroker.core.events.audit import POLICYMAKER
 from amqbroker.core.names import RESERVED_PREFIX
-from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT
-from amqbroker.exchanges.registry import DELAYED
+from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT, partitions_of
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
+from amqbroker.exchanges.registry import HEADERS, make_exchange
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.parameters import COMPONENTS
-from amqbroker.management.plans.deployment import Deployment
+from amqbroker.management.plans.deployment import Deployment, destination_of
 from amqbroker.management.plans.losses import Loss, Threat
-from amqbroker.management.plans.plan import Identity, Item, Place, Step, spared_item
+from amqbroker.management.plans.plan import Item, Place, Step, identity_of
+from amqbroker.management.plans.planned_graph import PlannedGraph
+from amqbroker.management.route_graph import DELAYED, NOUNS, Link, Route, RouteGraph, own_queues
+from amqbroker.management.values import table_to_json
+from amqbroker.queues.queue import Queue
 from amqbroker.text.patterns import Pattern, PatternError
+from amqbroker.transfer.link_ends import OWN
+from amqbroker.transfer.shovels.own_queue import SHOVEL, is_shovel_queue
 
-Losses = Mapping[Place, Loss | None]
-NEEDED: Final = "a queue in use needs it"
+type Losses = Mapping[Place, Loss | None]
+HAS_BINDINGS: Final = "it has bindings that remain"
+
+
+class _Removal(NamedTuple):
+    """`subject` is a `Destination`, a `Link`, the name of a policy, or a source and a `Binding`."""
+
+    section: str
+    name: str
+    subject: object
+    step: Step
 
 
 @final
 class Pruning:
-    """Call `find_candidates`, count the losses of `threats` and `delayed_exchanges`, and pass
-    them to `steps`.
+    """Call `find_candidates`, and count the losses of `threats` and `delayed_exchanges`. Pass them
+    to `mark`, with the routes that the document and `policy_steps` would leave. Then take `steps`.
     """
 
     def __init__(self, deployment: Deployment, pattern: str, allow_message_loss: bool) -> None:
         try:
-            self._pattern = Pattern(pattern) if pattern else None
+            self.pattern = Pattern(pattern) if pattern else None
         except (PatternError, UnicodeError) as error:
             raise ManagementError(BAD_ARGUMENT, f"invalid pattern for pruning: {error}") from None
-        self._deployment = deployment
-        self._allows_loss = allow_message_loss
+        self.deployment = deployment
+        self.allows_loss = allow_message_loss
         self.threats: dict[Place, Threat] = {}
         self.delayed_exchanges: list[Place] = []
-        self.spared: list[Item] = []
-        self._bindings: dict[Identity, Item] = {}
-        self._queues: list[Place] = []
-        # The exchanges to remove, each with its partitions.
-        self._exchanges: dict[Place, list[Place]] = {}
-        self._links: list[Step] = []
-        self._policies: list[Step] = []
-        # The queues and exchanges that the document declares or binds.
-        self._kept: set[Identity] = set()
-        # The policies and the routes for dead letters of the queues that are spared.
-        self._needed: set[Identity] = set()
+        self.queue_losses: Losses = {}
+        self.exchange_losses: Losses = {}
+        self._vhosts: dict[str, _VhostPruning] = {}
 
     def find_candidates(self) -> Iterator[None]:
-        deployment = self._deployment
-        if self._pattern is None:
-            return
-        for identity in deployment.declared:
-            if identity[0] == "bindings":
-                _, vhost, source, destination, kind, *_ = identity
-                self._kept |= {("exchanges", vhost, source), (f"{kind}s", vhost, destination)}
-            self._kept.add(identity)
+        deployment = self.deployment
+        for name in deployment.vhosts if self.pattern else ():
+            if (vhost := deployment.broker.vhosts.get(name)) is not None:
+                self._vhosts[name] = _VhostPruning(self, vhost)
+        for identity, item in deployment.declared.items() if self._vhosts else ():
+            if identity[1] in self._vhosts:
+                self._vhosts[identity[1]].declare(str(identity[0]), item)
             yield None
-        for identity, item in deployment.existing.items():
-            section, vhost = cast("tuple[str, str]", identity[:2])
-            if section == "bindings":
-                self._bindings[identity] = item | {"vhost": vhost}
-            elif section == "exchanges" and item["type"] == DELAYED:
-                self.delayed_exchanges.append((vhost, item["name"]))
-            if section != "bindings" and identity not in self._kept:
-                self._consider(section, vhost, item)
+        for each in self._vhosts.values():
+            yield from each.find_candidates()
+        self._vhosts = {name: each for name, each in self._vhosts.items() if each.removals}
+
+    def vhosts(self) -> list[str]:
+        """Return the virtual hosts that have candidates."""
+        return list(self._vhosts)
+
+    def policy_steps(self) -> list[Step]:
+        removals = (x for each in self._vhosts.values() for x in each.removals)
+        return [each.step for each in removals if each.section == "policies"]
+
+    def mark(
+        self, graphs: Mapping[str, PlannedGraph], queues: Losses, exchanges: Losses
+    ) -> Iterator[None]:
+        self.queue_losses, self.exchange_losses = queues, exchanges
+        removed: set[Link] = set()
+        for each in self._vhosts.values():
+            removed.update(each.removed_links())
             yield None
+        for name, each in self._vhosts.items():
+            yield from each.mark(graphs[name], removed)
 
-    def _consider(self, section: str, vhost: str, item: Item) -> None:
-        deployment, place = self._deployment, (vhost, item["name"])
-        named = {"vhost": vhost, "name": item["name"]}
-        if section in ("policies", "parameters"):
-            if not self._matches(item["name"]) or not deployment.has_tag(POLICYMAKER):
-                return
-            if section == "policies":
-                # Exports list the lowest priority first, so no removed policy ever takes over.
-                self._policies.append(Step("clear_policy", named))
-            elif item["component"] in COMPONENTS:
-                self._links.append(
-                    Step("clear_parameter", named | {"component": item["component"]})
-                )
-        elif (owner := self._partitioned(vhost, item)) is not None:
-            if (vhost, owner) in self._exchanges:
-                self._exchanges[vhost, owner].append(place)
-                self.threats[place] = {"delete": [False, False]}
-        elif self._may_remove(section[:-1], place) and not _is_temporary(item):
-            if section == "exchanges":
-                self._exchanges[place] = []
-            else:
-                self._queues.append(place)
-                self.threats[place] = {"delete": [False, False]}
+    def steps(self) -> Iterator[Step | None]:
+        """Yield the removals. Those that `spare` withdraws meanwhile are omitted."""
+        for each in self._vhosts.values():
+            yield from (None if x.subject in each.reasons else x.step for x in each.removals)
 
-    def _matches(self, name: str) -> bool:
-        return self._pattern is not None and self._pattern.matches(name)
+    def spare(self, step: Step, reason: str) -> Iterator[None]:
+        """Keep a queue or an exchange that has come into use, and all that it leads to."""
+        kind = QUEUE if step.command == "delete_queue" else EXCHANGE
+        pruning = self._vhosts[step.arguments["vhost"]]
+        yield from pruning.keep([(Destination(kind, step.arguments["name"]), reason)])
 
-    def _may_remove(self, kind: str, place: Place) -> bool:
-        (vhost, name), user = place, self._deployment.user
-        return self._matches(name) and (
-            not user or user.has_permission(CONFIGURE, kind, name, vhost)
-        )
+    def spared(self) -> Iterator[Item | None]:
+        for vhost, each in self._vhosts.items():
+            for section, name, subject, _ in each.removals:
+                item = {"section": section, "vhost": vhost, "name": name}
+                yield item | {"reason": why} if (why := each.reasons.get(subject)) else None
 
-    def _partitioned(self, vhost: str, item: Item) -> str | None:
-        """Return the name of the exchange to which a queue belongs as a partition."""
-        owner = item["arguments"].get(PARTITION_OF_ARGUMENT)
-        exists = isinstance(owner, str) and ("exchanges", vhost, owner) in self._deployment.existing
-        return owner if exists else None
-
-    def steps(self, queues: Losses, exchanges: Losses) -> Iterator[Step | None]:
-        """Yield the steps, which remove each object before those that feed it."""
-        deployment = self._deployment
-        yield from self._find_needed(queues)
-        yield from self._links
-        # For each exchange, the number of its bindings that remain.
-        remaining: Counter[Place] = Counter()
-        sources: dict[Identity, list[Place]] = {}
-        for identity, item in self._bindings.items():
-            vhost, kind, name = item["vhost"], item["destination_type"], item["destination"]
-            source, end = (vhost, item["source"]), (f"{kind}s", vhost, name)
-            target = deployment.existing.get(end)
-            if target is not None and self._partitioned(vhost, target) == item["source"]:
-                continue
-            is_stale = identity not in deployment.declared and end in self._kept
-            is_stale = is_stale and self._may_remove(kind, (vhost, name))
-            if source in self._exchanges and ("exchanges", *source) in self._needed:
-                is_stale = False
-            if is_stale and (reason := self._why_busy(exchanges, source)):
-                self.spared.append(spared_item("bindings", vhost, name, f"its source {reason}"))
-            elif is_stale:
-                yield deployment.binding_step("unbind", item)
-                continue
-            remaining[source] += 1
-            sources.setdefault(end, []).append(source)
-            yield None
-        for vhost, name in self._queues:
-            feeding = sources.get(("queues", vhost, name), [])
-            reasons = (self._why_busy(exchanges, each) for each in feeding)
-            reason = next((f"its source {each}" for each in reasons if each), "")
-            reason = NEEDED if ("queues", vhost, name) in self._needed else reason
-            if reason := self._why_busy(queues, (vhost, name), "it ") or reason:
-                self.spared.append(spared_item("queues", vhost, name, reason))
-                yield None
-                continue
-            remaining.subtract(feeding)
-            conditions = {"if_empty": not self._allows_loss, "if_unused": True}
-            yield Step("delete_queue", {"vhost": vhost, "name": name, **conditions})
-        yield from self._exchange_steps(queues, exchanges, remaining, sources)
-        for step in self._policies:
-            vhost, name = step.arguments["vhost"], step.arguments["name"]
-            is_needed = ("policies", vhost, name) in self._needed
-            if is_needed and not (yield from self._matches_declared_queue(vhost, name)):
-                self.spared.append(spared_item("policies", vhost, name, NEEDED))
-            else:
-                yield step
-
-    def _find_needed(self, queues: Losses) -> Iterator[None]:
-        """Find what the queues in use depend on, so that their rejected messages are not lost."""
-        busy: set[Identity] = set()
-        for place in queues:
-            if self._why_busy(queues, place):
-                busy.add(("queues", *place))
-            yield None
-        pending = list(busy)
-        destinations: dict[Identity, list[Identity]] = {}
-        for item in self._bindings.values() if pending else ():
-            end = (f"{item['destination_type']}s", item["vhost"], item["destination"])
-            source = ("exchanges", item["vhost"], item["source"])
-            destinations.setdefault(source, []).append(end)
-            if end in busy:
-                pending += self._dependencies(*source)
-            yield None
-        while pending:
-            if (identity := pending.pop()) not in self._needed:
-                self._needed.add(identity)
-                pending += destinations.get(identity, ())
-                pending += self._dependencies(*cast("tuple[str, str, str]", identity))
-            yield None
-
-    def _dependencies(self, section: str, vhost: str, name: str) -> Iterator[Identity]:
-        """Yield an exchange's alternate, or a queue's policy and target for dead letters."""
-        if (host := self._deployment.broker.vhosts.get(vhost)) is None:
-            return
-        if section == "exchanges" and (exchange := host.exchanges.get(name)) and exchange.alternate:
-            yield "exchanges", vhost, exchange.alternate
-        is_retired = section == "queues" and (section, vhost, name) not in self._kept
-        if is_retired and name in host.queues:
-            rules = host.queues[name].rules
-            if rules.policy is not None:
-                yield "policies", vhost, rules.policy.name
-            if rules.dead_letter_exchange:
-                yield "exchanges", vhost, rules.dead_letter_exchange
-            elif rules.dead_letter_key:
-                yield "queues", vhost, rules.dead_letter_key
-
-    def _matches_declared_queue(self, vhost: str, name: str) -> Generator[None, None, bool]:
-        host = self._deployment.broker.vhosts.get(vhost)
-        if host is not None and (policy := host.policies.by_name.get(name)):
-            for identity in self._kept:
-                if identity[:2] == ("queues", vhost) and policy.matches_name(str(identity[2])):
-                    return True
-                yield None
-        return False
-
-    def _exchange_steps(
-        self,
-        queues: Losses,
-        exchanges: Losses,
-        remaining: Counter[Place],
-        sources: dict[Identity, list[Place]],
-    ) -> Iterator[Step | None]:
-        reasons = dict.fromkeys(self._exchanges, "it has bindings that remain")
-        pending = list(self._exchanges)
-        while pending:
-            vhost, name = place = pending.pop()
-            feeding = sources.get(("exchanges", vhost, name), [])
-            yield None
-            if place not in reasons or remaining[place]:
-                continue
-            if ("exchanges", *place) in self._needed:
-                reasons[place] = NEEDED
-            elif any(each in queues for each in self._exchanges[place]):
-                reasons[place] = "its partitions are in use"
-            elif any(self._why_busy(exchanges, each) for each in (place, *feeding)):
-                reasons[place] = "delayed messages may need it"
-            else:
-                del reasons[place]
-                remaining.subtract(feeding)
-                pending += feeding
-                yield self._deployment.step(
-                    "delete_exchange", vhost=vhost, name=name, if_unused=True
-                )
-        self.spared += [spared_item("exchanges", *place, why) for place, why in reasons.items()]
-
-    def _why_busy(self, losses: Losses, place: Place, subject: str = "") -> str:
+    def why_busy(self, losses: Losses, place: Place, has_own_consumer: bool = False) -> str:
         loss = losses.get(place, Loss())
         if loss is None:
-            return f"{subject}may be in use, and its node did not answer"
-        if loss.consumers:
-            return f"{subject}has consumers"
-        return f"{subject}has messages" if loss.messages() and not self._allows_loss else ""
+            return "may be in use, and its node did not answer"
+        if loss.consumers and not has_own_consumer:
+            return "has consumers"
+        return "has messages" if loss.messages() and not self.allows_loss else ""
 
 
-def _is_temporary(item: Item) -> bool:
-    """Return whether an exported queue or exchange is meant to end by itself."""
-    is_generated = item["name"].startswith(RESERVED_PREFIX)
-    expires = "x-expires" in item["arguments"]
-    return bool(is_generated or expires or item["auto_delete"] or not item["durable"])
+@final
+class _VhostPruning:
+    """`removals` has the candidates in their order, and `reasons` says why some of them stay."""
+
+    _graph: PlannedGraph
+
+    def __init__(self, pruning: Pruning, vhost: VirtualHost) -> None:
+        self._pruning, self._deployment, self._vhost = pruning, pruning.deployment, vhost
+        self.removals: list[_Removal] = []
+        self.reasons: dict[object, str] = {}
+        self._candidates: set[Destination] = set()
+        self._kept: set[Destination] = set()
+        # The queues and exchanges that the document declares or binds, and its bindings by source.
+        self._declared: dict[Destination, None] = {}
+        self._bindings: dict[str, list[Item]] = {}
+        # The undeclared bindings to those objects, by source.
+        self._stale: dict[str, dict[Binding, None]] = {}
+        self._followed: set[tuple[RouteGraph, Route]] = set()
+        # The keys with which routes are known to pass an exchange, each with a reason to keep it.
+        self._traffic: dict[str, dict[str, str]] = {}
+
+    def declare(self, section: str, item: Item) -> None:
+        if section == "bindings":
+            self._bindings.setdefault(item["source"], []).append(item)
+            self._declared |= dict.fromkeys(
+                [Destination(EXCHANGE, item["source"]), destination_of(item)]
+            )
+        elif section in ("queues", "exchanges"):
+            kind = QUEUE if section == "queues" else EXCHANGE
+            self._declared[Destination(kind, item["name"])] = None
+
+    # The candidates. An object is removed before those that feed it or that it dead-letters to.
+
+    def find_candidates(self) -> Iterator[None]:
+        vhost, is_policymaker = self._vhost, self._deployment.has_tag(POLICYMAKER)
+        for component, name in list(vhost.parameters) if is_policymaker else ():
+            link = Link(vhost.name, component, name)
+            if component in COMPONENTS and self._is_omitted("parameters", link._asdict()):
+                self._add("parameters", name, link, Step("clear_parameter", link._asdict()))
+                self._pruning.threats |= {
+                    x: {"delete": [False, False]} for x in self._queues_of(link)
+                }
+            yield None
+        yield from self._find_queues()
+        yield from self._find_bindings()
+        yield from self._find_exchanges()
+        # With the lowest priority first, no removed policy ever takes over.
+        for policy in reversed(vhost.policies.ranked() if is_policymaker else []):
+            named = {"vhost": vhost.name, "name": policy.name}
+            if self._is_omitted("policies", named):
+                self._add("policies", policy.name, policy.name, Step("clear_policy", named))
+
+    def _add(self, section: str, name: str, subject: object, step: Step) -> None:
+        self.removals.append(_Removal(section, name, subject, step))
+
+    def _matches(self, name: str) -> bool:
+        return self._pruning.pattern is not None and self._pruning.pattern.matches(name)
+
+    def _is_omitted(self, section: str, item: Item) -> bool:
+        is_declared = identity_of(section, item) in self._deployment.declared
+        return not is_declared and self._matches(item["name"])
+
+    def _may_remove(self, target: Destination) -> bool:
+        user, noun = self._deployment.user, NOUNS[target.kind]
+        return self._matches(target.name) and (
+            not user or user.has_permission(CONFIGURE, noun, target.name, self._vhost.name)
+        )
+
+    def _is_candidate(self, target: Destination, found: Queue | Exchange) -> bool:
+        """Return false for objects that end by themselves, too."""
+        is_generated = found.name.startswith(RESERVED_PREFIX) or not found.name
+        if is_generated or "x-expires" in found.arguments or found.auto_delete or not found.durable:
+            return False
+        return target not in self._declared and self._may_remove(target)
+
+    def _owner_of(self, queue: Queue) -> Exchange | None:
+        """Return the exchange to which a queue belongs as a partition."""
+        name = queue.arguments.get(PARTITION_OF_ARGUMENT)
+        return self._vhost.exchanges.get(name) if isinstance(name, str) else None
+
+    def _queues_of(self, link: Link) -> list[Place]:
+        found = own_queues(self._vhost, link.name) if link.component == SHOVEL else []
+        return [(each.vhost, each.name) for each in found]
+
+    def _find_queues(self) -> Iterator[None]:
+        vhost = self._vhost.name
+        last: list[_Removal] = []
+        for name, queue in list(self._vhost.queues.items()):
+            target = Destination(QUEUE, name)
+            is_owned = queue.owner or self._owner_of(queue) or is_shovel_queue(queue.arguments)
+            if not is_owned and self._is_candidate(target, queue):
+                self._candidates.add(target)
+                self._pruning.threats[vhost, name] = {"delete": [False, False]}
+                conditions = {"if_empty": not self._pruning.allows_loss, "if_unused": True}
+                step = Step("delete_queue", {"vhost": vhost, "name": name, **conditions})
+                removal = _Removal("queues", name, target, step)
+                (last if queue.rules.dead_letter_exchange is None else self.removals).append(
+                    removal
+                )
+            yield None
+        self.removals += last
+
+    def _find_bindings(self) -> Iterator[None]:
+        vhost = self._vhost
+        for end in self._declared:
+            queue = vhost.queues.get(end.name) if end.kind == QUEUE else None
+            owner = queue and self._owner_of(queue)
+            for source, binding in vhost.bindings_to(end) if self._may_remove(end) else ():
+                item = {"vhost": vhost.name, "source": source, "destination": end.name}
+                item |= {"destination_type": NOUNS[end.kind], "routing_key": binding.key}
+                entry: Item = item | {"arguments": table_to_json(binding.arguments)}
+                is_declared = identity_of("bindings", entry) in self._deployment.declared
+                if not is_declared and not (owner and owner.name == source):
+                    self._stale.setdefault(source, {})[binding] = None
+                    step = self._deployment.binding_step("unbind", entry)
+                    self._add("bindings", end.name, (source, binding), step)
+                yield None
+            yield None
+
+    def _find_exchanges(self) -> Iterator[None]:
+        vhost, found = self._vhost, {}
+        for name, exchange in list(vhost.exchanges.items()):
+            if exchange.delays:
+                self._pruning.delayed_exchanges.append((vhost.name, name))
+            if self._is_candidate(target := Destination(EXCHANGE, name), exchange):
+                found[target] = exchange
+            yield None
+        order: TopologicalSorter[Destination] = TopologicalSorter()
+        for target, exchange in found.items():
+            order.add(target)
+            self._candidates.add(target)
+            for queue in partitions_of(vhost, exchange):
+                self._candidates.add(Destination(QUEUE, queue.name))
+                self._pruning.threats[vhost.name, queue.name] = {"delete": [False, False]}
+            for binding in exchange.bindings():
+                order.add(target, *filter(found.__contains__, [binding.destination]))
+                yield None
+        with suppress(CycleError):
+            order.prepare()
+        ordered: dict[Destination, None] = {}
+        while ready := order.get_ready():
+            order.done(*ready)
+            ordered |= dict.fromkeys(ready)
+        for target in ordered | dict.fromkeys(found):
+            named = {"vhost": vhost.name, "name": target.name, "if_unused": True}
+            step = self._deployment.step("delete_exchange", **named)
+            self._add("exchanges", target.name, target, step)
+            # The bindings of a cycle keep each other.
+            self.reasons |= {} if target in ordered else {target: HAS_BINDINGS}
+            yield None
+
+    # The survivors.
+
+    def removed_links(self) -> Iterator[Link]:
+        """Yield the links that go. The others have messages in their own queues."""
+        pruning = self._pruning
+        for link in (x.subject for x in self.removals if isinstance(x.subject, Link)):
+            reasons = (
+                pruning.why_busy(pruning.queue_losses, x, True) for x in self._queues_of(link)
+            )
+            if reason := next(filter(None, reasons), ""):
+                self.reasons[link] = f"its queue {reason}"
+            else:
+                yield link
+
+    def mark(self, graph: PlannedGraph, removed_links: set[Link]) -> Iterator[None]:
+        self._graph, vhost = graph, self._vhost
+        busy: list[tuple[Destination, str]] = []
+        roots = [(each, "") for each in self._declared]
+        for kind, names in (QUEUE, list(vhost.queues)), (EXCHANGE, list(vhost.exchanges)):
+            for target in (Destination(kind, name) for name in names):
+                uses = graph.link_ends.get(target, ())
+                if target in self._candidates:
+                    busy += [(target, why)] if (why := self._why_busy(target)) else []
+                elif not any(link in removed_links and each.role == OWN for link, each in uses):
+                    roots.append((target, ""))
+                yield None
+        for end, uses in graph.link_ends.items():
+            for link, each in uses:
+                if link not in removed_links:
+                    title = graph.title_of(link)
+                    roots.append((end, f"{title} uses it"))
+                    for route in graph.routes_of_link(each):
+                        yield from self._follow(graph, route, title, [], roots)
+                yield None
+        yield from self.keep(busy + roots)
+
+    def _why_busy(self, target: Destination) -> str:
+        pruning, place = self._pruning, (self._vhost.name, target.name)
+        if target.kind == EXCHANGE:
+            reason = pruning.why_busy(pruning.exchange_losses, place)
+            return "delayed messages may need it" if reason else self.reasons.get(target, "")
+        queue = self._vhost.queues.get(target.name)
+        if queue and self._owner_of(queue) and place in pruning.queue_losses:
+            return "it is in use"
+        return f"it {reason}" if (reason := pruning.why_busy(pruning.queue_losses, place)) else ""
+
+    def keep(self, pending: list[tuple[Destination, str]]) -> Iterator[None]:
+        """Keep some objects, each for a reason, and all that they need."""
+        for target, reason in pending:
+            if target not in self._kept:
+                self._kept.add(target)
+                if target in self._candidates:
+                    self.reasons[target] = reason
+                yield from self._add_needs(target, pending)
+            yield None
+        for source, keys in self._traffic.items():
+            if source in self._stale and (exchange := self._vhost.exchanges.get(source)):
+                yield from self._keep_bindings(exchange, keys)
+
+    def _add_needs(
+        self, target: Destination, needs: list[tuple[Destination, str]]
+    ) -> Iterator[None]:
+        vhost, pruning, name = self._vhost, self._pruning, target.name
+        keys = [name]
+        for source, binding in vhost.bindings_to(target):
+            keys.append(binding.key)
+            if binding not in self._stale.get(source, ()):
+                needs.append((Destination(EXCHANGE, source), HAS_BINDINGS))
+            yield None
+        if target.kind == QUEUE and (queue := vhost.queues.get(name)):
+            if owner := self._owner_of(queue):
+                needs.append((Destination(EXCHANGE, owner.name), "its partitions are in use"))
+            policy = queue.rules.policy
+        else:
+            exchange = vhost.exchanges.get(name) if target.kind == EXCHANGE else None
+            partitions = [] if exchange is None else partitions_of(vhost, exchange)
+            needs += [(Destination(QUEUE, each.name), "its exchange stays") for each in partitions]
+            policy = vhost.policies.for_exchange(name) if exchange and exchange.alternate else None
+        title, graphs = f"{NOUNS[target.kind]} '{name}'", [cast("RouteGraph", self._graph)]
+        if target in self._candidates and policy and policy.name not in self.reasons:
+            for each in self._declared:
+                if each.kind == QUEUE and policy.matches_name(each.name):
+                    break
+                yield None
+            else:
+                self.reasons[policy.name] = f"{title} needs it"
+        if target in self._candidates:
+            graphs.append(self._graph.before)
+        is_delaying = pruning.why_busy(pruning.exchange_losses, (vhost.name, name))
+        for graph in graphs:
+            for route in graph.routes_from(target):
+                if route.kind != DELAYED or is_delaying:
+                    yield from self._follow(graph, route, title, keys, needs)
+
+    def _follow(
+        self,
+        graph: RouteGraph,
+        route: Route,
+        title: str,
+        likely_keys: list[str],
+        needs: list[tuple[Destination, str]],
+    ) -> Iterator[None]:
+        reach, reason = (yield from graph.reach(route)), f"{route.kind} of {title} may need it"
+        for name in reach.exchanges:
+            keys = likely_keys if route.key is None else [route.key]
+            if name in self._stale:
+                self._traffic.setdefault(name, {}).update(dict.fromkeys(keys or [""], reason))
+            if route.kind == DELAYED:
+                self.reasons |= {(name, each): reason for each in self._stale.get(name, ())}
+            needs.append((Destination(EXCHANGE, name), reason))
+            yield None
+        if (graph, route) not in self._followed:
+            self._followed.add((graph, route))
+            for name in reach.queues:
+                needs.append((Destination(QUEUE, name), reason))
+                yield None
+
+    def _keep_bindings(self, exchange: Exchange, keys: Mapping[str, str]) -> Iterator[None]:
+        """Keep the stale bindings whose messages no binding of the document would take over."""
+        stale, any_reason = self._stale[exchange.name], next(iter(keys.values()))
+        declared = make_exchange("", exchange.type_name, True, False, False, exchange.arguments)
+        for item in self._bindings.get(exchange.name, ()):
+            declared.bind(destination_of(item), item["routing_key"], item["arguments"])
+            yield None
+        messages: list[tuple[str, Table | None]] = [(key, None) for key in keys]
+        if exchange.routing_type == HEADERS:
+            messages = [("", each.arguments) for each in stale]
+        needed: dict[Destination, str] = {}
+        for key, headers in messages:
+            if not declared.route(key, headers):
+                needed |= dict.fromkeys(exchange.route(key, headers), keys.get(key, any_reason))
+            yield None
+        for binding in stale:
+            if binding.destination in needed or not declared.has_bindings():
+                self.reasons[exchange.name, binding] = needed.get(binding.destination, any_reason)
+            yield None

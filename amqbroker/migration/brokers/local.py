@@ -8,13 +8,11 @@ from collections import Counter
 from dataclasses import replace
 
 from amqbroker.console.client import (
-    BrokerError,
     Response,
     request_document,
     request_long_running,
     request_rows,
 )
-from amqbroker.console.plans import UNKNOWN_COMMAND
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.migration.brokers import clients
 from amqbroker.migration.objects.queues import Item, QueueKey, Queues, QueueState, key_of
@@ -36,12 +34,7 @@ def import_definitions(document: Item, *, dry_run: bool = False) -> Response:
 def import_losses(document: Item) -> list[Item]:
     """Return the queues that may lose messages in an import, as the rows of its plan."""
     step = ["import_definitions", {"definitions": document}]
-    try:
-        losses = request_document("plan", steps=[step])["losses"]
-    except BrokerError as error:
-        if error.code != UNKNOWN_COMMAND:
-            raise
-        return []
+    losses = request_document("plan", steps=[step])["losses"]
     return [row for row in losses if row["dropped"] != 0 or row["dead_lettered"]]
 
 

@@ -24,9 +24,12 @@ from mypy_extensions import i64
 
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import ETA_HEADER
 from amqbroker.queues.limits.arrival_order import line_to_drop_from
 from amqbroker.queues.limits.ttl import drop_expired, due_ms
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED, UNACKNOWLEDGED
+from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.waiting.due_times import is_restoring
 
@@ -48,15 +51,40 @@ def _committed_bytes(queue: Queue) -> i64:
     return queue.limited_bytes() - (0 if watermark is None else watermark.body_bytes)
 
 
-def excess_under(queue: Queue, rules: Rules) -> tuple[i64, i64]:
+def limited_states(queue: Queue, rules: Rules, is_at_rest: bool) -> list[str]:
+    """Return the states whose messages would count towards the length limits of other rules.
+
+    At rest, all consumers have returned their messages, and all delays have ended.
+    """
+    states = [READY, BLOCKED]
+    # Without a backoff, the delayed messages become ready.
+    if is_at_rest or rules.backoff is None:
+        states.append(DELAYED)
+    if is_at_rest:
+        states.append(UNACKNOWLEDGED)
+        schedule = queue.schedule
+        if schedule is not None and not (
+            rules.schedule_header == ETA_HEADER and schedule.has_workers()
+        ):
+            states.append(SCHEDULED)
+    return states
+
+
+def limited_size(queue: Queue, rules: Rules, is_at_rest: bool) -> tuple[i64, i64]:
+    """Return the number and the bytes of the messages in the `limited_states`."""
+    count, size = _committed_count(queue), _committed_bytes(queue)
+    for state in limited_states(queue, rules, is_at_rest):
+        if state not in (READY, BLOCKED):
+            count += count_in(queue, state)
+            size += bytes_in(queue, state)
+    return count, size
+
+
+def excess_under(queue: Queue, rules: Rules, is_at_rest: bool) -> tuple[i64, i64]:
     """Return the messages and the bytes that `drop-head` would have to drop under other rules."""
     if rules.overflow != DROP_HEAD or queue.stream is not None:
         return 0, 0
-    count, size = _committed_count(queue), _committed_bytes(queue)
-    if rules.backoff is None and queue.retries is not None:
-        # Without a backoff, the delayed messages become ready.
-        count += queue.retrying_count()
-        size += queue.retries.body_bytes
+    count, size = limited_size(queue, rules, is_at_rest)
     return _excess(count, rules.max_length), _excess(size, rules.max_length_bytes)
 
 

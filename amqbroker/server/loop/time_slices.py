@@ -84,6 +84,15 @@ async def complete[T](steps: Generator[None, None, T]) -> T:
     return (await collect(with_result()))[0][0]
 
 
+async def result_of[T](work: Generator[None, None, T]) -> T:
+    """Run a generator in time slices, and return its value."""
+
+    def run() -> Iterator[list[T] | None]:
+        yield [(yield from work)]
+
+    return (await collect(run()))[0][0]
+
+
 def chunks_of[T](items: list[T], size: int = CHUNK_SIZE) -> Iterator[list[T]]:
     """Yield consecutive parts of a list."""
     for start in range(0, len(items), size):

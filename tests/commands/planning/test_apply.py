@@ -6,18 +6,8 @@ import pytest
 from amqbroker.commands.planning.apply import ApplyCommand
 from amqbroker.management.errors import ManagementError
 from tests.operator.world import VHOSTS, shovel
-from tests.support.admin.plans import losses, summary
+from tests.support.admin.plans import binding, losses, queue, spared, summary
 from tests.support.polling import wait_until
-
-
-def queue(name, **arguments):
-    table = {"x-" + key.replace("_", "-"): value for key, value in arguments.items()}
-    return {"name": name, "arguments": table}
-
-
-def binding(source, destination, key="", kind="queue"):
-    named = {"source": source, "destination": destination}
-    return named | {"destination_type": kind, "routing_key": key}
 
 
 def policy(name, limit, priority=0):
@@ -42,10 +32,6 @@ queues:
   - &common {name: q, arguments: {x-max-length: 5}}
   - {<<: *common, name: 2024-01-01}
 """
-
-
-def spared(plan):
-    return {each["name"]: each["reason"] for each in plan["spared"]}
 
 
 def before_running(monkeypatch, site, *steps):
@@ -243,7 +229,8 @@ def test_a_queue_in_use_keeps_its_policy_and_its_route_for_dead_letters(site):
 
 def test_the_source_of_a_queue_in_use_keeps_its_alternate_exchange(site):
     source = {"name": "x", "type": "topic", "arguments": {"alternate-exchange": "ae"}}
-    site.apply(TOPOLOGY | {"exchanges": [source, {"name": "ae", "type": "fanout"}]})
+    exchanges = [source, {"name": "ae", "type": "fanout"}]
+    site.apply(TOPOLOGY | {"exchanges": exchanges}, allow_message_loss=True)
     site.fill("q", 1)
     assert set(spared(site.apply({"queues": []}, prune="."))) == {"q", "x", "ae", "p"}
 
@@ -284,7 +271,7 @@ def test_a_queue_that_fills_after_the_plan_is_spared(site, monkeypatch):
     site.apply(TOPOLOGY)
     before_running(monkeypatch, site, publishing("q"))
     plan = site.apply({"queues": []}, prune=".")
-    assert (summary(plan), set(spared(plan))) == (["-policies:p"], {"q", "x"})
+    assert (summary(plan), set(spared(plan))) == ([], {"q", "x", "p"})
     assert site.counts() == {"q": 1}
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from amqbroker.cli.ctl import dry_run
 from amqbroker.cli.ctl.group import ctl
-from amqbroker.commands.planning import planner
+from amqbroker.commands.planning import counting as asking
 from amqbroker.commands.registry import On
 from amqbroker.core.cluster_api import is_stranded
 from amqbroker.management.errors import ManagementError
@@ -85,7 +85,10 @@ def test_an_outranked_policy_is_shown_with_the_winner(site):
     ("declared", "change", "expected"),
     [
         ({}, {"x-max-length": 2}, (3, 0)),
-        ({}, {"x-max-length": 2, "x-dead-letter-exchange": "amq.direct"}, (0, 3)),
+        ({}, {"x-max-length": 2, "x-dead-letter-exchange": "amq.direct"}, (3, 0)),
+        ({}, {"x-max-length": 2, "x-dead-letter-exchange": "missing"}, (3, 0)),
+        # The default exchange would return them to their queue.
+        ({}, {"x-max-length": 2, "x-dead-letter-exchange": ""}, (3, 0)),
         ({}, {"x-max-length": 2, "x-overflow": "reject-publish"}, (0, 0)),
         ({}, {"x-max-length-bytes": 1002}, (2, 0)),
         ({"max_priority": 3}, {"x-max-length-bytes": 999}, (5, 0)),
@@ -109,8 +112,8 @@ def test_a_new_limit_is_counted_exactly(site, declared, change, expected):
 def test_dead_letters_that_may_overfill_other_queues_are_reported(site, key, limit, is_at_risk):
     site.fill("last", 1, max_length=1)
     route = {"dead_letter_exchange": "", "dead_letter_routing_key": "last"}
-    site.fill("dead", 2, max_length=limit, **route).queue_bind("dead", "amq.direct", "dead")
-    site.fill("unlimited", 2).queue_bind("unlimited", "amq.direct", "dead")
+    site.fill("dead", 2, max_length=limit, **route).queue_bind("dead", "amq.direct", key or "q")
+    site.fill("unlimited", 2).queue_bind("unlimited", "amq.direct", key or "q")
     site.fill("q", 4)
     change = {"x-max-length": 1, "x-dead-letter-exchange": "amq.direct"}
     change |= {"x-dead-letter-routing-key": key} if key else {}
@@ -281,7 +284,7 @@ def test_each_leader_counts_its_queues_and_a_silent_one_is_unknown(cluster, monk
     arguments = policy("p", {"max-length-bytes": 4})
     expected = {"q0": (6, 0), "q1": (7, 0), "q2": (8, 0)}
     assert losses(cluster.plan("set_policy", **arguments)) == expected
-    monkeypatch.setattr(planner, "ANSWER_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(asking, "ANSWER_TIMEOUT_S", 0.5)
     cluster.running.pause(1)
     plan = cluster.plan("set_policy", **arguments)
     cluster.running.heal()
@@ -303,3 +306,99 @@ def test_a_non_durable_queue_of_a_silent_node_is_unknown(cluster):
             assert losses(cluster.plan(command, vhost="/", name="q")) == {"q": (None, None)}
     finally:
         cluster.running.heal()
+
+
+TO_DEAD = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
+FULL = {"max_length": 1, "overflow": "reject-publish"}
+
+
+def reject(channel, name, count):
+    for _ in range(count):
+        channel.basic_reject(channel.basic_get(name)[0].delivery_tag, requeue=False)
+
+
+def test_each_dead_letter_is_routed_by_its_own_key_and_headers(site):
+    channel = site.fill("q", 0)
+    channel.queue_bind("q", "amq.fanout")
+    site.fill("dead", 0).queue_bind("dead", "amq.direct", "a")
+    channel.queue_bind("dead", "amq.match", arguments={"kind": "b"})
+    for kind in "aabcc":
+        channel.basic_publish(
+            "amq.fanout", kind, b"m", pika.BasicProperties(headers={"kind": kind})
+        )
+    for exchange, expected in ("amq.direct", (2, 2)), ("amq.match", (3, 1)):
+        change = {"x-max-length": 1, "x-dead-letter-exchange": exchange}
+        plan = site.plan("change_queue", vhost="/", name="q", arguments=change)
+        assert losses(plan) == {"q": expected}
+
+
+def test_a_full_target_drops_overflow_unless_the_queue_keeps_it(site):
+    site.fill("dead", 0, **FULL)
+    site.fill("q", 5, **TO_DEAD)
+    site.fill("q.kept", 5, **TO_DEAD, queue_type="quorum", dead_letter_strategy="at-least-once")
+    for name, expected in ("q", [3, 1, 0]), ("q.kept", [0, 1, 3]):
+        plan = site.plan("change_queue", vhost="/", name=name, arguments={"x-max-length": 1})
+        assert [plan["losses"][0][x] for x in ("dropped", "dead_lettered", "waiting")] == expected
+
+
+def test_waiting_dead_letters_end_with_their_target_or_their_strategy(site):
+    site.fill("dead", 0, **FULL)
+    reject(site.fill("q", 4, **TO_DEAD), "q", 4)
+    keeping = {"queue_type": "quorum", "dead_letter_strategy": "at-least-once"}
+    reject(site.fill("kept", 2, dead_letter_exchange="missing", **keeping), "kept", 2)
+    site.snapshot()
+    change = {"x-dead-letter-strategy": None}
+    plan = site.plan("change_queue", vhost="/", name="kept", arguments=change)
+    assert losses(plan) == {"kept": (2, 0)}
+    plan = site.plan("change_queue", vhost="/", name="dead", arguments={"x-overflow": "drop-head"})
+    assert losses(plan) == {"dead": (3, 0)}
+    assert losses(site.plan("delete_queue", vhost="/", name="dead")) == {
+        "dead": (1, 0),
+        "q": (3, 0),
+    }
+    assert "3 messages dropped" in site.ctl("delete_queue", "dead").stderr
+
+
+@pytest.mark.parametrize(
+    ("declared", "change", "expected"),
+    [
+        ({}, {"x-max-length": 2}, (3, 2)),
+        ({}, {"x-delivery-limit": 0}, (2, 2)),
+        ({}, {"x-expires": 3_600_000}, (5, 5)),
+        ({"expires": 7_200_000}, {"x-expires": 3_600_000}, (5, 5)),
+        ({"expires": 3_600_000}, {"x-expires": 7_200_000}, None),
+        ({"message_ttl": 3_600_000}, {"x-expires": 7_200_000}, None),
+        ({"max_length": 5}, {"x-max-length": 6}, None),
+    ],
+)
+def test_a_plan_counts_what_goes_once_the_workers_have_stopped(site, declared, change, expected):
+    channel = site.fill("q", 5, **declared)
+    for _ in range(2):
+        channel.basic_get("q")
+    rows = site.plan("change_queue", vhost="/", name="q", arguments=change)["losses"]
+    assert [(x["dropped"], x["later"]) for x in rows] == ([expected] if expected else [])
+
+
+def test_an_import_creates_the_target_before_a_limit_applies(site):
+    site.fill("q", 5)
+    route = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
+    queues = [{"vhost": "/", "name": name} for name in (*map(str, range(60)), "dead")]
+    document = {"policies": [policy("p", {"max-length": 1, **route})], "queues": queues}
+    assert "4 messages dead-l" in site.ctl("import_definitions", stdin=json.dumps(document)).stderr
+    wait_until(lambda: site.counts()["dead"] == 4, "the dead letters")
+
+
+def test_ctl_asks_again_if_the_loss_has_grown(site, monkeypatch):
+    monkeypatch.setattr(dry_run, "_is_terminal", lambda: True)
+    channel, confirm = site.fill("q", 2), dry_run.click.confirm
+
+    def publish_and_confirm(*arguments, **options):
+        channel.basic_publish("", "q", b"m")
+        return confirm(*arguments, **options)
+
+    monkeypatch.setattr(dry_run.click, "confirm", publish_and_confirm)
+    asked = site.ctl("purge_queue", "q", stdin="y\nn\n", code=69).stderr
+    assert "3 messages dropped, and any further growth" in asked
+    assert site.counts() == {"q": 4}
+    site.ctl("purge_queue", "q", stdin="y\ny\n")
+    assert site.counts() == {"q": 0}

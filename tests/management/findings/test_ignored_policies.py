@@ -66,7 +66,7 @@ def test_the_command_names_the_queues(tmp_path):
     with broker_process(tmp_path / "data") as process:
         declare(process.channel())
         policy = {"vhost": "/", "name": "p", "pattern": ""}
-        assert ask(process, "set_policy", **policy, definition=DEAD)["result"] == {}
+        assert "note" not in ask(process, "set_policy", **policy, definition=DEAD)["result"]
         note = ask(process, "set_policy", **policy, definition=MIXED)["result"]["note"]
         other = policy | {"name": "a", "pattern": "^q"}
         lossy = ask(process, "set_policy", **other, definition={"strict-priorities": True})

@@ -85,3 +85,17 @@ def summary(plan):
 
 def losses(plan):
     return {each["name"]: (each["dropped"], each["dead_lettered"]) for each in plan["losses"]}
+
+
+def spared(plan):
+    return {each["name"]: each["reason"] for each in plan["spared"]}
+
+
+def queue(name, **arguments):
+    table = {"x-" + key.replace("_", "-"): value for key, value in arguments.items()}
+    return {"name": name, "arguments": table}
+
+
+def binding(source, destination, key="", kind="queue"):
+    named = {"source": source, "destination": destination}
+    return named | {"destination_type": kind, "routing_key": key}

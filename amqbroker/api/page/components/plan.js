@@ -10,11 +10,14 @@ const ROWS_MAX = 50;
 const NAMES_MAX = 5;
 
 const sum = (rows, field) => rows.reduce((total, row) => total + (row[field] ?? 0), 0);
+export const isDeadEnd = ({ code: kind }) => kind === "dead_end";
 const setsOption = (plan, key) => plan.queues.some(({ options }) => (options[key]?.new ?? null) !== null);
 
 // Return the amount of each kind of harm that a plan does.
 export const harmOf = (plan) => ({
   ...plan.totals,
+  waiting: sum(plan.losses, "waiting"),
+  deadEnds: plan.warnings.filter(isDeadEnd).length,
   consumers: sum(plan.losses, "consumers") + sum(plan.consumers, "count"),
   connections: plan.connections.length,
   queues: plan.queues.length,
@@ -22,23 +25,32 @@ export const harmOf = (plan) => ({
 });
 
 const sentence = (text) => capitalize(text.replace(/\.?$/, "."));
+const texts = (items, noun) => [
+  ...items.slice(0, ROWS_MAX).map(({ text }) => sentence(text)),
+  items.length > ROWS_MAX && `${plural(items.length - ROWS_MAX, noun)}.`,
+];
 const lines = (items) => items.filter(Boolean).map((line) => h("span", { class: "line" }, line));
 const noticeOf = (tone, items) => items.some(Boolean) && notice(tone, lines(items));
 
 function notices(plan) {
-  const { dropped, dead_lettered: deadLettered, unknown, consumers, connections } = harmOf(plan);
+  const { dropped, dead_lettered: deadLettered, waiting, unknown, consumers, connections } = harmOf(plan);
   const qualifier = unknown ? "At least " : plan.losses.some((row) => row.is_estimate) ? "About " : "";
   const held = sum(plan.losses, "unacknowledged");
+  const later = sum(plan.losses, "later");
+  const others = plan.warnings.filter((each) => !isDeadEnd(each));
+  const deadEnds = plan.warnings.filter(isDeadEnd);
   const losses = [
     dropped > 0 && `${qualifier}${plural(dropped, "message")} will be dropped${held ? `, including ${number(held)} in flight` : ""}.`,
     deadLettered > 0 && `${qualifier}${plural(deadLettered, "message")} will be dead-lettered.`,
+    waiting > 0 && `${qualifier}${plural(waiting, "message")} will wait as dead letters, because no queue takes them.`,
+    later > 0 && `${number(later)} of these will go only when a timer ends or a consumer stops.`,
     unknown > 0 &&
-      `The losses of ${plural(unknown, "queue")} are unknown, because a node is down, is slow or runs an older release, ` +
+      `The losses of ${plural(unknown, "queue")} are unknown, because a node is down or slow, ` +
         "or because dead letters may displace messages.",
+    ...texts(deadEnds, "more route"),
   ];
   const warnings = [
-    ...plan.warnings.slice(0, ROWS_MAX).map(({ text }) => sentence(text)),
-    plan.warnings.length > ROWS_MAX && `${plural(plan.warnings.length - ROWS_MAX, "more warning")}.`,
+    ...texts(others, "more warning"),
     consumers > 0 && `${plural(consumers, "consumer")} will be cancelled.`,
     connections > 0 && `${plural(connections, "connection")} will be closed.`,
     setsOption(plan, "expires") && "With expires, a queue that stays unused is deleted with its messages.",
@@ -54,7 +66,7 @@ const counted = (title, field) => ({
   title,
   numeric: true,
   cell: (row) => (row[field] === null ? badge("Unknown", "critical") : `${row.is_estimate && row[field] ? "≈ " : ""}${number(row[field])}`),
-  visible: (rows) => rows.some((row) => row[field] !== 0),
+  visible: (rows) => rows.some((row) => row[field] !== 0 && field in row),
 });
 
 const LOSS_COLUMNS = [
@@ -62,6 +74,7 @@ const LOSS_COLUMNS = [
   VHOST_COLUMN,
   counted("Dropped", "dropped"),
   counted("Dead-lettered", "dead_lettered"),
+  counted("Waiting", "waiting"),
   counted("Consumers", "consumers"),
 ];
 
@@ -159,10 +172,6 @@ const lossOf = (row) => (row.dropped === null ? Number.MAX_SAFE_INTEGER : row.dr
 
 // Long lists are cut off, so each starts with its worst rows.
 export function planView(plan, { listsChanges } = {}) {
-  if (plan.isUnknown) {
-    const text = "The effect is unknown: this node runs an older release, which cannot plan a change. Messages may be lost.";
-    return [notice("critical", text), noticeOf("warning", plan.warnings.map((each) => sentence(each.text)))];
-  }
   return [
     notices(plan),
     section("Losses", LOSS_COLUMNS, plan.losses.toSorted((a, b) => lossOf(b) - lossOf(a))),

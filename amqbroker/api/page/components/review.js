@@ -9,32 +9,13 @@ import { stringify } from "../lib/json.js";
 import { confirmAction } from "./dialogs.js";
 import { notice } from "./elements.js";
 import { NeedsReview, showFormError } from "./forms.js";
-import { harmOf, planView } from "./plan.js";
+import { harmOf, isDeadEnd, planView } from "./plan.js";
 
-const EMPTY_PLAN = {
-  totals: { dropped: 0, dead_lettered: 0, unknown: 0 },
-  changes: [],
-  queues: [],
-  losses: [],
-  consumers: [],
-  connections: [],
-  warnings: [],
-};
-const UNKNOWN_PLAN = { ...EMPTY_PLAN, totals: { ...EMPTY_PLAN.totals, unknown: 1 }, isUnknown: true };
 const GROWN = "Nothing was changed, because the effect has grown since you saw it. Confirm again to accept this and any further growth.";
 
 const isRefusal = (error) => error instanceof ApiError && error.status < 500;
 
-async function fetchPlan(requests) {
-  try {
-    return await ask("plan", { requests });
-  } catch (error) {
-    // A node that has plans answers an empty list with 400, and an older node with 404 again.
-    const isMissing = error.status === 404 && (await ask("plan", { requests: [] }).catch(({ status }) => status === 404));
-    if (isMissing) return UNKNOWN_PLAN;
-    throw error;
-  }
-}
+const fetchPlan = (requests) => ask("plan", { requests });
 
 const withWarnings = (plan, texts) => ({ ...plan, warnings: [...texts.map((text) => ({ text })), ...plan.warnings] });
 
@@ -82,7 +63,7 @@ function show(form, state, options) {
 }
 
 // Turn the submit button into a confirmation, until the user edits the form.
-function askToConfirm(form, { totals }) {
+function askToConfirm(form, { totals, warnings }) {
   const [panel, submit] = [panelOf(form), form.querySelector(".form-footer > :last-child")];
   panel.focus({ preventScroll: true });
   // The top of a long plan matters most.
@@ -91,7 +72,7 @@ function askToConfirm(form, { totals }) {
   const { label = submit.textContent } = submit.dataset;
   submit.dataset.label = label;
   submit.textContent = "Confirm";
-  submit.classList.toggle("danger", Object.values(totals).some(Boolean));
+  submit.classList.toggle("danger", Object.values(totals).some(Boolean) || warnings.some(isDeadEnd));
   form.oninput = () => {
     reviews.delete(form);
     panel.remove();
@@ -124,12 +105,12 @@ export async function change(form, method, path, body, options) {
   return request(method, path, body);
 }
 
-// Open a confirmation that shows the plan at once. `submit` receives the requests that may be sent.
+// Open a confirmation that shows the plan at once. `submit` receives the requests that may be sent, and that plan.
 export async function confirmChange({ requests, isBatch, submit, ...dialog }) {
   const form = confirmAction({
     ...dialog,
     wide: true,
-    submit: async (_values, element) => submit(await review(element, requests, { isBatch })),
+    submit: async (_values, element) => submit(await review(element, requests, { isBatch }), reviews.get(element)?.plan),
   });
   form.ariaBusy = "true";
   panelOf(form).append(h("p", { class: "muted", role: "status" }, "Asking the broker what this would do…"));
@@ -142,6 +123,6 @@ export async function confirmChange({ requests, isBatch, submit, ...dialog }) {
   form.ariaBusy = "false";
 }
 
-// The same for one DELETE request. `done` receives the response, and returns the success message.
+// The same for one DELETE request. `done` receives the response and the plan, and returns the success message.
 export const confirmDeletion = (path, { done, label = "Delete", ...dialog }) =>
-  confirmChange({ ...dialog, label, requests: [{ method: "DELETE", path }], submit: ([only]) => send(only).then(done) });
+  confirmChange({ ...dialog, label, requests: [{ method: "DELETE", path }], submit: async ([only], plan) => done(await send(only), plan) });

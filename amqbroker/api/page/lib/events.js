@@ -90,6 +90,7 @@ export function gistOf({ action, details, node }) {
     dropped > 0 && `${plural(dropped, "message")} dropped`,
     deadLettered > 0 && `${plural(deadLettered, "message")} dead-lettered`,
     unknown > 0 && `unknown losses in ${plural(unknown, "queue")}`,
+    details.dead_ends && [details.dead_ends].flat().join(". "),
     Array.isArray(ids) && ids.join(", "),
     action.startsWith("move_") && `to ${destinationOf(details)}`,
     action === "failover" && `took over ${plural(queues, "queue")}`,

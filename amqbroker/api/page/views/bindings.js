@@ -7,6 +7,7 @@ import { actionsColumn, table } from "../components/table.js";
 import { getVerbatim, request } from "../lib/api.js";
 import { parseInput, stringify } from "../lib/json.js";
 import { path } from "../lib/paths.js";
+import { navigate } from "../lib/router.js";
 
 function confirmUnbind(binding) {
   const { vhost, source, destination, destination_type: type, routing_key: key, properties_key: id } = binding;
@@ -17,7 +18,11 @@ function confirmUnbind(binding) {
       `Remove the binding from ${source} to the ${type} ${destination}, with the key ${stringify(key)}${extra}? ` +
       "Messages that match no other binding become unroutable.",
     label: "Remove",
-    done: () => "Binding removed.",
+    done(_response, plan) {
+      const ended = (plan?.changes ?? []).filter(({ section }) => section === "exchanges");
+      if (ended.some(({ name }) => location.hash.split("?")[0] === `#/${path("exchanges", vhost, name)}`)) navigate("exchanges");
+      return ended.length ? "Binding and auto-delete exchange removed." : "Binding removed.";
+    },
   });
 }
 

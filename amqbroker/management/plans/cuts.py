@@ -1,0 +1,63 @@
+"""Names the routes that a change cuts, or that it creates although they end nowhere."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from amqbroker.exchanges.base import QUEUE, Destination
+from amqbroker.management.plans.codes import CUT_ROUTE, DEAD_END
+from amqbroker.management.plans.planned_graph import PlannedGraph
+from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Route
+from amqbroker.text.formats import format_names
+
+
+def find_cuts(
+    after: PlannedGraph, sources: Iterable[Destination], expiring: Collection[str]
+) -> Iterator[tuple[str, str] | None]:
+    """Yield the code and the text of each cut. The queues in `expiring` will delete themselves."""
+    groups: dict[tuple[str, Route | None, Route | None], list[str]] = {}
+    for source in sources:
+        if after.has(source) and not (source.kind == QUEUE and source.name in expiring):
+            noun = NOUNS[source.kind]
+            old, new = ({x.kind: x for x in y.routes_from(source)} for y in (after.before, after))
+            for kind in old | new:
+                groups.setdefault((noun, old.get(kind), new.get(kind)), []).append(source.name)
+        yield None
+    place = f"in vhost '{after.vhost.name}'"
+    for (noun, was, route), names in groups.items():
+        code, effect = yield from _effect(after, was, route, expiring)
+        if code and (named := route or was):
+            yield code, f"{named.kind} of {format_names(noun, names)} {place} {effect}"
+    for end, uses in after.link_ends.items() if after.has_removals() else ():
+        for link, use in uses:
+            title = after.title_of(link)
+            if end in after.deleted:
+                yield (
+                    CUT_ROUTE,
+                    f"{title} loses its {use.role} {NOUNS[end.kind]} '{end.name}' {place}",
+                )
+                continue
+            for route in after.routes_of_link(use):
+                code, effect = yield from _effect(after, route, route, expiring)
+                yield (CUT_ROUTE, f"{route.kind} of {title} {place} {effect}") if code else None
+        yield None
+
+
+def _effect(
+    after: PlannedGraph, old: Route | None, new: Route | None, expiring: Collection[str]
+) -> Paced[tuple[str, str]]:
+    before = {} if old is None else (yield from after.before.reach(old)).queues
+    reached = {} if new is None else (yield from after.reach(new)).queues
+    lost = [name for name in before if name not in reached or name in expiring]
+    if new is None:
+        return (DEAD_END, "lose their route, and will be dropped") if before else ("", "")
+    # The consumers of a delayed exchange may bind their queues while the messages wait.
+    is_new_dead_end = old != new and new.kind != DELAYED
+    if all(name in expiring for name in reached) and (before or is_new_dead_end):
+        code = CUT_ROUTE if new.kind == DELAYED else DEAD_END
+        if reached:
+            return code, f"go only to {format_names('queue', list(reached))}, which will expire"
+        return code, f"go to {after.describe_dead_end(new)}"
+    if old == new and lost:
+        return CUT_ROUTE, f"will no longer reach {format_names('queue', lost)}"
+    return "", ""

@@ -1,0 +1,309 @@
+"""The graph of routes: every way in which one object leads messages to another.
+
+Pruning, plans and findings all ask this graph, so a new kind of route is declared only here: in
+`routes_from` if an object names its target, and in `upstream_of` for the way back. Bindings
+continue a route, but begin none, because nobody knows what applications publish.
+
+A graph shows a virtual host as it is. plans/planned_graph.py shows it as a change would leave it.
+The methods that may visit many objects are generators, whose callers may pause at each `yield`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Final, NamedTuple, cast, final
+
+from amqbroker.core.broker import Broker
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange, Table
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, DIRECT, FANOUT, HEADERS, TOPIC
+from amqbroker.queues.rules.effective import Rules
+from amqbroker.transfer.link_ends import DESTINATION, OWN, SOURCE, LinkObject, link_objects
+from amqbroker.transfer.shovels.own_queue import SHOVEL
+
+type Paced[T] = Generator[None, None, T]
+
+# The kinds of routes, each with its description.
+DEAD_LETTERS: Final = "the dead letters"
+ALTERNATE: Final = "the unroutable messages"
+DELAYED: Final = "the delayed messages"
+FORWARDED: Final = "the messages"
+NOUNS: Final = {QUEUE: "queue", EXCHANGE: "exchange"}
+# A route through the default exchange without a key may lead to any queue.
+ANY_QUEUE: Final = ""
+
+
+class Route(NamedTuple):
+    """The messages that an object sends to an exchange. Without a `key`, each keeps its own."""
+
+    kind: str
+    exchange: str
+    key: str | None = None
+
+
+class Link(NamedTuple):
+    """The parameter that defines a shovel or an upstream."""
+
+    vhost: str
+    component: str
+    name: str
+
+
+# The objects that links use, by their virtual host, with each of their uses.
+type LinkEnds = dict[str, dict[Destination, list[tuple[Link, LinkObject]]]]
+
+
+@final
+class Reach:
+    """The exchanges that some messages may pass, and the queues in which they may end."""
+
+    def __init__(self) -> None:
+        self.queues: dict[str, None] = {}
+        self.exchanges: dict[str, Exchange] = {}
+
+
+class RouteGraph:
+    """The routes of a virtual host."""
+
+    def __init__(self, vhost: VirtualHost, links: LinkEnds) -> None:
+        self.vhost = vhost
+        self.link_ends = links.get(vhost.name, {})
+        self._reached: dict[Route, Reach] = {}
+        self._header_names: dict[str, set[str]] = {}
+
+    # The objects.
+
+    def rules(self, name: str) -> Rules | None:
+        """Return the rules of a queue, or None if there is no such queue."""
+        queue = self.vhost.queues.get(name)
+        return None if queue is None else queue.rules
+
+    def exchange(self, name: str) -> Exchange | None:
+        """Return an exchange, whose bindings and alternate exchange may be out of date."""
+        return self.vhost.exchanges.get(name)
+
+    def alternate(self, exchange: Exchange) -> str | None:
+        return exchange.alternate
+
+    def with_bindings(self, exchange: Exchange) -> Paced[Exchange]:
+        """Return the exchange with its current bindings."""
+        yield None
+        return exchange
+
+    def has(self, target: Destination) -> bool:
+        return (self.rules if target.kind == QUEUE else self.exchange)(target.name) is not None
+
+    # Forwards.
+
+    def routes_from(self, source: Destination) -> list[Route]:
+        """Return the routes of a queue or an exchange, at most one of each kind."""
+        if source.kind == QUEUE:
+            rules = self.rules(source.name)
+            return [] if rules is None else dead_letter_routes(rules)
+        exchange = self.exchange(source.name)
+        if exchange is None or source.name == DEFAULT_EXCHANGE:
+            return []
+        alternate = self.alternate(exchange)
+        routes = [] if alternate is None else [Route(ALTERNATE, alternate)]
+        return [*routes, Route(DELAYED, source.name)] if exchange.delays else routes
+
+    def distinct_sources(self) -> Iterator[tuple[Destination, int]]:
+        """Yield one of the broker's objects for each route, with the number that share it."""
+        vhost = self.vhost
+        for kind, index in (QUEUE, vhost.dead_letter_routes), (EXCHANGE, vhost.alternate_routes):
+            for by_key in list(index.sources.values()):
+                for names in filter(None, list(by_key.values())):
+                    named = next(filter(None, names), "")
+                    yield Destination(kind, named), len(names) - (DEFAULT_EXCHANGE in names)
+
+    def routes_of_link(self, use: LinkObject) -> list[Route]:
+        """Return the route that begins at one of the `link_ends`, if any."""
+        is_published_to = use.kind == EXCHANGE and use.role == DESTINATION
+        return [Route(FORWARDED, use.name, use.key)] if is_published_to else []
+
+    def title_of(self, link: Link) -> str:
+        """Name a link for a reader who may have access to no other virtual host."""
+        is_near = link.vhost == self.vhost.name
+        return f"{link.component} '{link.name}'" if is_near else "a link of another vhost"
+
+    def reach(self, route: Route) -> Paced[Reach]:
+        """Return all that a route may lead to. Without `queues`, it provably ends nowhere."""
+        if route not in self._reached:
+            self._reached[route] = yield from self.follow(route, None, None)
+        return self._reached[route]
+
+    def ends_nowhere(self, route: Route) -> Paced[bool]:
+        """Return the same as `not reach(route).queues`, but stop at the first queue."""
+        found = Reach()
+        for _ in self._walk(route, None if route.key is None else [route.key], None, found):
+            if found.queues:
+                break
+            yield None
+        return not found.queues
+
+    def follow(
+        self, route: Route, keys: Sequence[str] | None, headers: Table | None
+    ) -> Paced[Reach]:
+        """Follow a message along a route. If its keys or headers are None, it may have any."""
+        found = Reach()
+        yield from self._walk(route, keys if route.key is None else [route.key], headers, found)
+        return found
+
+    def _walk(
+        self, route: Route, keys: Sequence[str] | None, headers: Table | None, found: Reach
+    ) -> Iterator[None]:
+        # As an alternate or a bound exchange, the default exchange routes nothing.
+        if route.exchange == DEFAULT_EXCHANGE and route.kind != ALTERNATE:
+            named = [ANY_QUEUE] if keys is None else filter(self._receives, keys)
+            found.queues = dict.fromkeys(named)
+        pending = [route.exchange]
+        for name in pending:
+            if name in found.exchanges or not name or (exchange := self.exchange(name)) is None:
+                continue
+            exchange = found.exchanges[name] = yield from self.with_bindings(exchange)
+            ends, is_certain = _matches(exchange, keys, headers)
+            is_routed = False
+            for end in ends:
+                if self.has(end):
+                    is_routed = True
+                    if end.kind == QUEUE:
+                        found.queues[end.name] = None
+                    else:
+                        pending.append(end.name)
+                yield None
+            found.queues |= dict.fromkeys(self._unbound_link_queues(exchange))
+            if not (is_certain and is_routed) and (alternate := self.alternate(exchange)):
+                pending.append(alternate)
+
+    def _receives(self, name: str) -> bool:
+        """Return whether a queue exists, or will when a link starts and declares it."""
+        return self.rules(name) is not None or Destination(QUEUE, name) in self.link_ends
+
+    def _unbound_link_queues(self, exchange: Exchange) -> list[str]:
+        """Return the queues that links will bind to an exchange when they start."""
+        users = self.link_ends.get(Destination(EXCHANGE, exchange.name), ())
+        readers = {link for link, use in users if use.role == SOURCE}
+        return [
+            end.name
+            for end, uses in (self.link_ends.items() if readers else ())
+            if any(use.role == OWN and link in readers for link, use in uses)
+            and not exchange.bindings_to(end, 1)
+        ]
+
+    def describe_dead_end(self, route: Route) -> str:
+        """Name the target of a route that ends nowhere, and say why it does."""
+        if route.exchange == DEFAULT_EXCHANGE and route.key is not None:
+            return f"queue '{route.key}', which is missing"
+        if self.exchange(route.exchange) is None:
+            return f"exchange '{route.exchange}', which is missing"
+        subject = "them" if route.key is None else f"the key '{route.key}'"
+        return f"exchange '{route.exchange}', which routes {subject} to no queue"
+
+    def header_names(self, route: Route) -> Paced[set[str]]:
+        """Return the headers on which the outcome of a route depends."""
+        names: set[str] = set()
+        for name, exchange in (yield from self.reach(route)).exchanges.items():
+            if exchange.routing_type == HEADERS and name not in self._header_names:
+                found = self._header_names[name] = set()
+                for binding in exchange.bindings():
+                    found.update(binding.arguments)
+                    yield None
+            names.update(self._header_names.get(name, ()))
+        return names
+
+
+def dead_letter_routes(rules: Rules) -> list[Route]:
+    exchange = rules.dead_letter_exchange
+    return [] if exchange is None else [Route(DEAD_LETTERS, exchange, rules.dead_letter_key)]
+
+
+def _matches(
+    exchange: Exchange, keys: Sequence[str] | None, headers: Table | None
+) -> tuple[Iterable[Destination], bool]:
+    """Return the destinations that a message may have, and whether it has them for certain."""
+    kind = exchange.routing_type
+    if kind in (DIRECT, TOPIC) and keys is not None:
+        return exchange.route_all(list(keys), None, None), True
+    if kind == HEADERS and headers is not None:
+        return exchange.route("", headers), True
+    return (each.destination for each in exchange.bindings()), kind == FANOUT
+
+
+def upstream_of(
+    vhost: VirtualHost, changed: Iterable[tuple[Destination, str | None]]
+) -> Iterator[Destination | None]:
+    """Yield the objects whose routes may pass one of some objects, each with a key or with any."""
+    pending, seen = list(changed), set()
+    for target, key in pending:
+        yield None
+        if (target, key) in seen or (target, None) in seen:
+            continue
+        seen.add((target, key))
+        if target.kind == QUEUE:
+            names = vhost.dead_letter_routes.sources.get(DEFAULT_EXCHANGE, {}).get(target.name, {})
+            yield from (Destination(QUEUE, name) for name in list(names))
+        elif target.name != DEFAULT_EXCHANGE:
+            names = dict.fromkeys(vhost.dead_letter_routes.sources_of(target.name, key))
+            yield from (Destination(QUEUE, name) for name in names)
+            for name in vhost.alternate_routes.sources_of(target.name, None):
+                yield Destination(EXCHANGE, name)
+                pending.append((Destination(EXCHANGE, name), key))
+            if (exchange := vhost.exchanges.get(target.name)) and exchange.delays:
+                yield target
+        for name, binding in vhost.bindings_to(target):
+            if source := vhost.exchanges.get(name):
+                pending.append((Destination(EXCHANGE, name), key_of(source, binding.key) or key))
+            yield None
+
+
+def is_fed(vhost: VirtualHost, target: Destination, key: str | None) -> Iterator[bool | None]:
+    """Yield True if a route may lead to an object."""
+    for source in upstream_of(vhost, [(target, key)]):
+        yield source and True
+        if source:
+            return
+
+
+def key_of(source: Exchange, binding_key: str) -> str | None:
+    """Return the routing key of all messages that match a binding, or None if they may differ."""
+    return binding_key if source.routing_type == DIRECT else None
+
+
+def link_ends_of(broker: Broker) -> Paced[LinkEnds]:
+    """Return the objects that the broker's links use. They are found again only after a change."""
+    version = int(broker.link_definitions_version)
+    if broker.link_ends is None or broker.link_ends[0] != version:
+        broker.link_ends = version, (yield from find_link_ends(link_texts(broker.vhosts)))
+    return cast("LinkEnds", broker.link_ends[1])
+
+
+def find_link_ends(texts: Iterable[tuple[Link, str]]) -> Paced[LinkEnds]:
+    """Return the objects that links use, given the JSON texts of their parameters."""
+    found: LinkEnds = {}
+    for link, text in texts:
+        for each in objects_of(link, text):
+            ends = found.setdefault(each.vhost, {})
+            ends.setdefault(Destination(each.kind, each.name), []).append((link, each))
+        yield None
+    return found
+
+
+def link_texts(vhosts: Mapping[str, VirtualHost]) -> Iterator[tuple[Link, str]]:
+    for name, vhost in list(vhosts.items()):
+        yield from ((Link(name, *key), each.text) for key, each in list(vhost.parameters.items()))
+
+
+def own_queues(vhost: VirtualHost | None, shovel: str) -> list[LinkObject]:
+    """Return the queues that would end with a shovel, if there is one of this name."""
+    if vhost is None or (parameter := vhost.parameters.get((SHOVEL, shovel))) is None:
+        return []
+    return [
+        x for x in objects_of(Link(vhost.name, SHOVEL, shovel), parameter.text) if x.role == OWN
+    ]
+
+
+@lru_cache(maxsize=4096)
+def objects_of(link: Link, text: str) -> list[LinkObject]:
+    return link_objects(*link, json.loads(text))
