@@ -188,7 +188,8 @@ class OwnQueueKeeper:
         yield from self.bind()
         self.is_temporary = True
         link = self._queue.link
-        text = f"{link} uses an exclusive queue, which ends with its connection: upgrade all nodes"
+        remedy = "upgrade all nodes, and then restart the shovel"
+        text = f"{link} uses an exclusive queue, which ends with its connection: {remedy}"
         self._broker.log(log.WARNING, text, vhost=link.vhost, link=link.name)
 
 
