@@ -23,7 +23,7 @@ from amqbroker.core.definitions.cluster_name import (
     cluster_name,
 )
 from amqbroker.core.definitions.encoding import FILE_EDITS_PARAMETER
-from amqbroker.core.definitions.parameters import Parameter, remove_parameter
+from amqbroker.core.definitions.parameters import Parameter, put_parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
@@ -194,7 +194,7 @@ def _store(
         parameter.generated_queues = old.generated_queues
     parameter.token = parameter.token or broker.random.randbytes(8).hex()
     hand_over_queue(broker, vhost, component, name, parameter)
-    vhost.parameters[(component, name)] = parameter
+    put_parameter(broker, vhost, (component, name), parameter)
     broker.link_definitions_version += 1
     event: Table = {"component": component, "name": name, "vhost": vhost.name}
     shown = encode_value(without_secrets(json.loads(parameter.text)))

@@ -10,18 +10,15 @@ The methods that may visit many objects are generators, whose callers may pause 
 
 from __future__ import annotations
 
-import json
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
-from typing import Final, NamedTuple, cast, final
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, final
 
-from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, DIRECT, FANOUT, HEADERS, TOPIC
+from amqbroker.management.link_index import Link, LinkIndex
 from amqbroker.queues.rules.effective import Rules
-from amqbroker.transfer.link_ends import DESTINATION, OWN, SOURCE, LinkObject, link_objects
-from amqbroker.transfer.shovels.own_queue import SHOVEL
+from amqbroker.transfer.link_ends import DESTINATION, SOURCE, LinkObject
 
 type Paced[T] = Generator[None, None, T]
 
@@ -43,18 +40,6 @@ class Route(NamedTuple):
     key: str | None = None
 
 
-class Link(NamedTuple):
-    """The parameter that defines a shovel or an upstream."""
-
-    vhost: str
-    component: str
-    name: str
-
-
-# The objects that links use, by their virtual host, with each of their uses.
-type LinkEnds = dict[str, dict[Destination, list[tuple[Link, LinkObject]]]]
-
-
 @final
 class Reach:
     """The exchanges that some messages may pass, and the queues in which they may end."""
@@ -67,9 +52,9 @@ class Reach:
 class RouteGraph:
     """The routes of a virtual host."""
 
-    def __init__(self, vhost: VirtualHost, links: LinkEnds) -> None:
-        self.vhost = vhost
-        self.link_ends = links.get(vhost.name, {})
+    def __init__(self, vhost: VirtualHost, links: LinkIndex) -> None:
+        self.vhost, self.links = vhost, links
+        self.link_ends = links.uses.get(vhost.name, {})
         self._reached: dict[Route, Reach] = {}
         self._header_names: dict[str, set[str]] = {}
 
@@ -183,13 +168,11 @@ class RouteGraph:
 
     def _unbound_link_queues(self, exchange: Exchange) -> list[str]:
         """Return the queues that links will bind to an exchange when they start."""
-        users = self.link_ends.get(Destination(EXCHANGE, exchange.name), ())
-        readers = {link for link, use in users if use.role == SOURCE}
         return [
-            end.name
-            for end, uses in (self.link_ends.items() if readers else ())
-            if any(use.role == OWN and link in readers for link, use in uses)
-            and not exchange.bindings_to(end, 1)
+            queue.name
+            for link, use in self.link_ends.get(Destination(EXCHANGE, exchange.name), ())
+            for queue in (self.links.own_queues(link) if use.role == SOURCE else ())
+            if not exchange.bindings_to(Destination(QUEUE, queue.name), 1)
         ]
 
     def describe_dead_end(self, route: Route) -> str:
@@ -232,10 +215,13 @@ def _matches(
 
 
 def upstream_of(
-    vhost: VirtualHost, changed: Iterable[tuple[Destination, str | None]]
+    graph: RouteGraph, changed: Iterable[tuple[Destination, str | None]]
 ) -> Iterator[Destination | None]:
-    """Yield the objects whose routes may pass one of some objects, each with a key or with any."""
-    pending, seen = list(changed), set()
+    """Yield the objects whose routes may pass one of some objects, each with a key or with any.
+
+    The route of a link begins at its destination exchange.
+    """
+    vhost, pending, seen = graph.vhost, list(changed), set()
     for target, key in pending:
         yield None
         if (target, key) in seen or (target, None) in seen:
@@ -250,7 +236,8 @@ def upstream_of(
             for name in vhost.alternate_routes.sources_of(target.name, None):
                 yield Destination(EXCHANGE, name)
                 pending.append((Destination(EXCHANGE, name), key))
-            if (exchange := vhost.exchanges.get(target.name)) and exchange.delays:
+            is_linked = any(graph.routes_of_link(use) for _, use in graph.link_ends.get(target, ()))
+            if is_linked or ((exchange := vhost.exchanges.get(target.name)) and exchange.delays):
                 yield target
         for name, binding in vhost.bindings_to(target):
             if source := vhost.exchanges.get(name):
@@ -258,9 +245,9 @@ def upstream_of(
             yield None
 
 
-def is_fed(vhost: VirtualHost, target: Destination, key: str | None) -> Iterator[bool | None]:
+def is_fed(graph: RouteGraph, target: Destination, key: str | None) -> Iterator[bool | None]:
     """Yield True if a route may lead to an object."""
-    for source in upstream_of(vhost, [(target, key)]):
+    for source in upstream_of(graph, [(target, key)]):
         yield source and True
         if source:
             return
@@ -269,41 +256,3 @@ def is_fed(vhost: VirtualHost, target: Destination, key: str | None) -> Iterator
 def key_of(source: Exchange, binding_key: str) -> str | None:
     """Return the routing key of all messages that match a binding, or None if they may differ."""
     return binding_key if source.routing_type == DIRECT else None
-
-
-def link_ends_of(broker: Broker) -> Paced[LinkEnds]:
-    """Return the objects that the broker's links use. They are found again only after a change."""
-    version = int(broker.link_definitions_version)
-    if broker.link_ends is None or broker.link_ends[0] != version:
-        broker.link_ends = version, (yield from find_link_ends(link_texts(broker.vhosts)))
-    return cast("LinkEnds", broker.link_ends[1])
-
-
-def find_link_ends(texts: Iterable[tuple[Link, str]]) -> Paced[LinkEnds]:
-    """Return the objects that links use, given the JSON texts of their parameters."""
-    found: LinkEnds = {}
-    for link, text in texts:
-        for each in objects_of(link, text):
-            ends = found.setdefault(each.vhost, {})
-            ends.setdefault(Destination(each.kind, each.name), []).append((link, each))
-        yield None
-    return found
-
-
-def link_texts(vhosts: Mapping[str, VirtualHost]) -> Iterator[tuple[Link, str]]:
-    for name, vhost in list(vhosts.items()):
-        yield from ((Link(name, *key), each.text) for key, each in list(vhost.parameters.items()))
-
-
-def own_queues(vhost: VirtualHost | None, shovel: str) -> list[LinkObject]:
-    """Return the queues that would end with a shovel, if there is one of this name."""
-    if vhost is None or (parameter := vhost.parameters.get((SHOVEL, shovel))) is None:
-        return []
-    return [
-        x for x in objects_of(Link(vhost.name, SHOVEL, shovel), parameter.text) if x.role == OWN
-    ]
-
-
-@lru_cache(maxsize=4096)
-def objects_of(link: Link, text: str) -> list[LinkObject]:
-    return link_objects(*link, json.loads(text))

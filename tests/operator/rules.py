@@ -108,7 +108,7 @@ COMMANDS = _table(
         SKIPPED,
         "",
         """apply_configuration apply_file_edits copy_history list_losses list_stored_history
-        resume_move
+        resume_move await_stored_messages
         take_from_delay_queue""",
     ),
     (

@@ -454,6 +454,7 @@ SHOVEL: Final = named(
     name=text(),
     **_LINK_STATUS,
     dropped=integer("The messages that the destination exchange did not route, if there are any."),
+    own_queue=text("The queue in which the messages of a source exchange wait."),
     timestamp=_STATE_SINCE,
     **alike("src_uri dest_uri", text("Without credentials.")),
     **alike(

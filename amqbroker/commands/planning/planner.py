@@ -17,14 +17,16 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination
 from amqbroker.management.access.users import find_user
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.link_index import Link, link_index_of
 from amqbroker.management.listings.pids import connection_pid_of
 from amqbroker.management.plans.codes import DEAD_END, DESTRUCTIVE, LINK_COMMANDS
 from amqbroker.management.plans.draft import Draft
 from amqbroker.management.plans.plan import Item, Plan, Step
-from amqbroker.management.route_graph import is_fed, key_of, link_ends_of, own_queues
+from amqbroker.management.route_graph import RouteGraph, is_fed, key_of
 from amqbroker.server.definitions_file import truncate_lines
 from amqbroker.server.loop.runner import Runner
-from amqbroker.server.loop.time_slices import collect, paced, result_of
+from amqbroker.server.loop.time_slices import collect, paced
+from amqbroker.transfer.link_ends import link_objects
 
 # Set while a command runs whose caller knows that it has no losses to announce.
 IS_FORESEEN: Final = ContextVar("is_foreseen", default=False)
@@ -81,7 +83,7 @@ class Planner:
                 await collect(plan.observe(*step))
             rehearsal.check_queue_limits()
             await collect(plan.finish())
-            await collect(plan.find_routes(await result_of(link_ends_of(self._broker))))
+            await collect(plan.find_routes())
             yield plan
         finally:
             await collect(plan.release())
@@ -101,8 +103,8 @@ class Planner:
         is_suspect = bool(plan.threats or await collect(plan.rerouted_queues()))
         await collect(plan.release())
         async for each in paced(step.arguments["definitions"].get("parameters", ())):
-            vhost = self._broker.vhosts.get(step.arguments["vhost"] or each.get("vhost"))
-            is_suspect = is_suspect or bool(own_queues(vhost, each.get("name")))
+            given = each | {"vhost": step.arguments["vhost"] or each.get("vhost")}
+            is_suspect = is_suspect or self._ends_own_queue(given)
         return await self._announce(step) if is_suspect and not IS_FORESEEN.get() else {}
 
     async def _announce(self, step: Step) -> Result:
@@ -123,17 +125,24 @@ class Planner:
         command, given = step
         vhost = self._broker.vhosts.get(given.get("vhost", ""))
         if command in LINK_COMMANDS:
-            return bool(own_queues(vhost, given["name"]))
-        if vhost is not None and command == "delete_queue":
-            return any(await collect(is_fed(vhost, Destination(QUEUE, given["name"]), None)))
-        if vhost is not None and command == "unbind":
-            source = vhost.exchanges.get(given["source"])
+            return self._ends_own_queue(given)
+        graph = RouteGraph(vhost, link_index_of(self._broker)) if vhost else None
+        if graph is not None and command == "delete_queue":
+            return any(await collect(is_fed(graph, Destination(QUEUE, given["name"]), None)))
+        if graph is not None and command == "unbind":
+            source = graph.exchange(given["source"])
             key = key_of(source, given["routing_key"]) if source else None
-            return any(await collect(is_fed(vhost, Destination(EXCHANGE, given["source"]), key)))
+            return any(await collect(is_fed(graph, Destination(EXCHANGE, given["source"]), key)))
         if command == "import_definitions":
             return any(map(given["definitions"].get, ("policies", "parameters")))
         # A purge counts its messages itself, and a user's queues end with its connections.
         return command in DESTRUCTIVE and command not in ("purge_queue", "delete_user")
+
+    def _ends_own_queue(self, given: Item) -> bool:
+        """Return whether setting or clearing a parameter deletes the queue of a shovel."""
+        link = Link(*(str(given.get(field)) for field in Link._fields))
+        old = link_index_of(self._broker).own_queues(link)
+        return bool(old) and not {*old} <= {*link_objects(*link, given.get("value") or {})}
 
     # Clients.
 

@@ -13,7 +13,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding, policy_changes
 from amqbroker.core.definitions.decoding import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.definitions.encoding import KeyReader
-from amqbroker.core.definitions.parameters import read_parameter
+from amqbroker.core.definitions.parameters import forget_vhost, put_parameter, read_parameter
 from amqbroker.core.definitions.settings_changes import apply_settings
 from amqbroker.core.definitions.user_changes import install_user, uninstall_user
 from amqbroker.core.topology import delay_queues
@@ -89,7 +89,7 @@ def apply_definition(
             return
         if reader.kind == encoding.PARAMETER_KIND:
             component, name = name, reader.name()
-            if not _apply_parameter(vhost, (component, name), table) and value is not None:
+            if not _apply_parameter(broker, vhost, (component, name), table) and value is not None:
                 broker.journal.define(key, value)
                 return
         else:
@@ -104,17 +104,16 @@ def apply_definition(
         broker.journal.define(key, value)
 
 
-def _apply_parameter(vhost: VirtualHost, key: tuple[str, str], table: Table | None) -> bool:
+def _apply_parameter(
+    broker: Broker, vhost: VirtualHost, key: tuple[str, str], table: Table | None
+) -> bool:
     """Set or remove a parameter, and return whether more than its progress has changed."""
-    old = vhost.parameters.pop(key, None)
-    if table is None:
-        return True
-    new = read_parameter(table)
-    if old is not None and old.differs_only_in_progress(new):
+    old, new = vhost.parameters.get(key), None if table is None else read_parameter(table)
+    if old is not None and new is not None and old.differs_only_in_progress(new):
         old.progress = new.progress
-        new = old
-    vhost.parameters[key] = new
-    return new is not old
+        return False
+    put_parameter(broker, vhost, key, new)
+    return True
 
 
 def _apply_user(broker: Broker, name: str, table: Table | None, from_snapshot: bool) -> None:
@@ -166,7 +165,7 @@ def _apply_vhost(broker: Broker, name: str, table: Table | None) -> None:
         broker.drop_queue(vhost, queue)
     for exchange in list(vhost.exchanges.values()):
         vhost.remove_exchange(exchange)
-    del broker.vhosts[name]
+    forget_vhost(broker, vhost)
 
 
 def _apply_exchange(vhost: VirtualHost, name: str, table: Table | None, is_transient: bool) -> None:

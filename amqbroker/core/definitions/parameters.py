@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import TYPE_CHECKING, final
 
 from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, encode, parameter_key
@@ -88,9 +89,31 @@ def read_parameter(table: Table) -> Parameter:
     return parameter
 
 
+ParameterObserver = Callable[[str, tuple[str, str], Parameter | None], None]
+
+
+def put_parameter(
+    broker: Broker, vhost: VirtualHost, key: tuple[str, str], parameter: Parameter | None
+) -> None:
+    """Set or remove a parameter in memory."""
+    if parameter is None:
+        vhost.parameters.pop(key, None)
+    else:
+        vhost.parameters[key] = parameter
+    if broker.parameter_observer is not None:
+        broker.parameter_observer(vhost.name, key, parameter)
+
+
+def forget_vhost(broker: Broker, vhost: VirtualHost) -> None:
+    """Remove an emptied virtual host from memory, with its parameters."""
+    for key in list(vhost.parameters):
+        put_parameter(broker, vhost, key, None)
+    del broker.vhosts[vhost.name]
+
+
 def remove_parameter(broker: Broker, vhost: VirtualHost, component: str, name: str) -> int:
     """Remove an existing parameter, and return the journal position to wait for."""
-    del vhost.parameters[(component, name)]
+    put_parameter(broker, vhost, (component, name), None)
     broker.link_definitions_version += 1
     event: Table = {"component": component, "name": name, "vhost": vhost.name}
     broker.events.emit("parameter.cleared", event)

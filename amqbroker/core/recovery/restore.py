@@ -12,7 +12,7 @@ from typing import Final
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.decoding import read_policy, read_queue, read_user, read_vhost
-from amqbroker.core.definitions.parameters import read_parameter
+from amqbroker.core.definitions.parameters import put_parameter, read_parameter
 from amqbroker.core.definitions.policy_changes import apply_all_policies
 from amqbroker.core.definitions.settings_changes import record_priorities
 from amqbroker.core.recovery.orphans import (
@@ -110,7 +110,7 @@ def _restore_definition(
     elif reader.kind == encoding.OPERATOR_POLICY_KIND:
         vhost.operator_policies.put(read_policy(broker, name, table))
     elif reader.kind == encoding.PARAMETER_KIND:
-        vhost.parameters[(name, reader.name())] = read_parameter(table)
+        put_parameter(broker, vhost, (name, reader.name()), read_parameter(table))
 
 
 def _restore_binding(

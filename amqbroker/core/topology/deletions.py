@@ -16,6 +16,7 @@ from typing import Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.apply_config import is_configured_user
+from amqbroker.core.definitions.parameters import forget_vhost
 from amqbroker.core.topology.deletion_intents import DeletionIntents
 from amqbroker.core.topology.deletion_jobs import (
     Deletion,
@@ -96,7 +97,7 @@ class VhostDeletion(Deletion):
         prefixes = tuple([kind + encoded_name for kind in RULE_RECORD_KINDS])
         for key in [key for key in broker.journal.definitions if key.startswith(prefixes)]:
             broker.journal.undefine(key)
-        del broker.vhosts[name]
+        forget_vhost(broker, self.vhost)
         broker.events.emit("vhost.deleted", {"name": name})
         # The virtual host's own record goes last, because it holds the intent.
         broker.journal.undefine(encoding.vhost_key(name))

@@ -8,7 +8,8 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination
 from amqbroker.management.findings import kinds
-from amqbroker.management.route_graph import DELAYED, NOUNS, RouteGraph, link_ends_of
+from amqbroker.management.link_index import link_index_of
+from amqbroker.management.route_graph import DELAYED, NOUNS, RouteGraph
 from amqbroker.text.formats import format_count
 
 
@@ -21,9 +22,8 @@ def dead_ends(
     """
     if broker.cluster is not None and not broker.cluster.is_controller():
         return
-    links = yield from link_ends_of(broker)
     for vhost in vhosts:
-        graph = RouteGraph(vhost, links)
+        graph = RouteGraph(vhost, link_index_of(broker))
         named = [(Destination(kind, name or ""), 1) for kind in (QUEUE, EXCHANGE)]
         for source, count in graph.distinct_sources() if name is None else named:
             for route in graph.routes_from(source):

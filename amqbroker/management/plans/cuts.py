@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.management.plans.codes import CUT_ROUTE, DEAD_END
 from amqbroker.management.plans.planned_graph import PlannedGraph
-from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Route
+from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Route, RouteGraph
 from amqbroker.text.formats import format_names
 
 
 def find_cuts(
-    after: PlannedGraph, sources: Iterable[Destination], expiring: Collection[str]
+    after: PlannedGraph, sources: list[Destination], expiring: Collection[str]
 ) -> Iterator[tuple[str, str] | None]:
     """Yield the code and the text of each cut. The queues in `expiring` will delete themselves."""
     groups: dict[tuple[str, Route | None, Route | None], list[str]] = {}
@@ -21,26 +21,34 @@ def find_cuts(
             noun = NOUNS[source.kind]
             old, new = ({x.kind: x for x in y.routes_from(source)} for y in (after.before, after))
             for kind in old | new:
-                groups.setdefault((noun, old.get(kind), new.get(kind)), []).append(source.name)
+                if kind in new or not (yield from _is_loop(after.before, source, old[kind])):
+                    groups.setdefault((noun, old.get(kind), new.get(kind)), []).append(source.name)
         yield None
     place = f"in vhost '{after.vhost.name}'"
     for (noun, was, route), names in groups.items():
         code, effect = yield from _effect(after, was, route, expiring)
         if code and (named := route or was):
             yield code, f"{named.kind} of {format_names(noun, names)} {place} {effect}"
-    for end, uses in after.link_ends.items() if after.has_removals() else ():
-        for link, use in uses:
+    for end in dict.fromkeys([*after.deleted, *sources]):
+        for link, use in after.link_ends.get(end, ()):
             title = after.title_of(link)
             if end in after.deleted:
-                yield (
-                    CUT_ROUTE,
-                    f"{title} loses its {use.role} {NOUNS[end.kind]} '{end.name}' {place}",
-                )
+                lost = f"{use.role} {NOUNS[end.kind]} '{end.name}'"
+                yield CUT_ROUTE, f"{title} loses its {lost} {place}"
                 continue
             for route in after.routes_of_link(use):
                 code, effect = yield from _effect(after, route, route, expiring)
                 yield (CUT_ROUTE, f"{route.kind} of {title} {place} {effect}") if code else None
         yield None
+
+
+def _is_loop(graph: RouteGraph, source: Destination, route: Route) -> Paced[bool]:
+    """Return whether a policy leads an object back to itself, as a policy for all names does."""
+    if source.kind != QUEUE:
+        return route.exchange == source.name
+    queue = graph.vhost.queues.get(source.name)
+    is_chosen = queue is not None and "x-dead-letter-exchange" in queue.arguments
+    return not is_chosen and source.name in (yield from graph.reach(route)).queues
 
 
 def _effect(

@@ -22,8 +22,9 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.consistent_hash import PARTITIONS, PARTITIONS_MAX
 from amqbroker.exchanges.registry import make_exchange
-from amqbroker.management.route_graph import own_queues
+from amqbroker.management.link_index import Link, link_index_of
 from amqbroker.store.journal.journal import Journal
+from amqbroker.transfer.shovels.own_queue import SHOVEL
 from amqbroker.wire.tables import decode_table
 
 # The arguments of commands, and the fields of definitions, that may name a queue or an exchange.
@@ -54,13 +55,14 @@ class Draft:
         self.broker.now = real.now
         self.broker.authenticators = real.authenticators
         self.broker.global_parameters.update(real.global_parameters)
+        self.links = self.broker.parameter_observer = link_index_of(real).copy()
         self.copies: defaultdict[str, Copies] = defaultdict(Copies)
         self._included: set[tuple[str, Destination, bool]] = set()
 
     def include(self, command: str, arguments: Mapping[str, Any]) -> Iterator[None]:
         """Copy the objects that a command may read or change."""
         name, vhost = arguments.get("name"), arguments.get("vhost")
-        if "value" in arguments or "component" in arguments:
+        if "value" in arguments or "author" in arguments:
             # A link may name any virtual host.
             for each in list(self.real.vhosts):
                 self.include_vhost(each)
@@ -99,7 +101,7 @@ class Draft:
         yield from self._include_topology(vhost, wanted, is_deletion)
 
     def _include_own_queues(self, vhost: str, link: str) -> Iterator[None]:
-        for each in own_queues(self.real.vhosts.get(vhost), link):
+        for each in self.links.own_queues(Link(vhost, SHOVEL, link)):
             if each.vhost in self.real.vhosts:
                 self.include_vhost(each.vhost)
                 yield from self._include_topology(

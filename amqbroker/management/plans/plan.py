@@ -21,17 +21,15 @@ from amqbroker.management.definitions.export import (
 )
 from amqbroker.management.definitions.fields import IDENTITY_KEYS
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
+from amqbroker.management.link_index import link_index_of
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.plans.codes import AUTO_DELETE
 from amqbroker.management.plans.draft import Draft
 from amqbroker.management.plans.losses import Loss, Threat, may_discard, may_lose_arrivals
 from amqbroker.management.plans.planned_graph import PlannedGraph
 from amqbroker.management.route_graph import (
-    LinkEnds,
     RouteGraph,
     dead_letter_routes,
-    find_link_ends,
-    link_texts,
 )
 from amqbroker.management.values import table_to_json
 from amqbroker.queue_options import OPTIONS
@@ -234,16 +232,13 @@ class Plan:
                     self._add_queue(queue, rules)
                 yield None
 
-    def find_routes(self, links: LinkEnds) -> Iterator[None]:
-        """Fill in `graphs`. `links` has the broker's present links."""
-        draft, planned_links = self.draft, links
-        if self._changes_links():
-            planned = draft.real.vhosts | draft.broker.vhosts
-            planned_links = yield from find_link_ends(link_texts(planned))
+    def find_routes(self) -> Iterator[None]:
+        """Fill in `graphs`."""
+        draft, links = self.draft, link_index_of(self.draft.real)
         for name, copy in list(draft.broker.vhosts.items()):
             before = RouteGraph(draft.real.vhosts.get(name) or VirtualHost(name, None), links)
             rules = self.new_rules.get(name, {})
-            graph = PlannedGraph(before, copy, draft.copies[name], rules, planned_links)
+            graph = PlannedGraph(before, copy, draft.copies[name], rules, draft.links)
             self.graphs[name] = graph
             yield from graph.compare()
             for each in graph.deleted:
@@ -251,13 +246,6 @@ class Plan:
                 if each.kind == QUEUE:
                     self.threats.setdefault((name, each.name), {}).setdefault("delete", [False] * 2)
                 yield None
-
-    def _changes_links(self) -> bool:
-        real = self.draft.real.vhosts
-        return any(
-            each.parameters != (real[name].parameters if name in real else {})
-            for name, each in self.draft.broker.vhosts.items()
-        )
 
     def _delete_contents(self, vhost: VirtualHost) -> Iterator[None]:
         """Add the contents of a deleted virtual host, most of which the draft lacks."""

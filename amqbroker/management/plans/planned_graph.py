@@ -9,8 +9,9 @@ from typing import final, override
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.management.link_index import LinkIndex
 from amqbroker.management.plans.draft import Copies
-from amqbroker.management.route_graph import LinkEnds, Paced, RouteGraph, key_of, upstream_of
+from amqbroker.management.route_graph import Paced, RouteGraph, key_of, upstream_of
 from amqbroker.queues.rules.effective import Rules
 
 
@@ -28,7 +29,7 @@ class PlannedGraph(RouteGraph):
         planned: VirtualHost,
         copies: Copies,
         new_rules: dict[str, Rules],
-        links: LinkEnds,
+        links: LinkIndex,
     ) -> None:
         super().__init__(before.vhost, links)
         self.before = before
@@ -52,9 +53,6 @@ class PlannedGraph(RouteGraph):
             if not (source and source.find(binding.destination, binding.key, binding.arguments)):
                 self._unbound.setdefault(name, []).append(binding)
             yield None
-
-    def has_removals(self) -> bool:
-        return bool(self.deleted or self._unbound)
 
     @override
     def rules(self, name: str) -> Rules | None:
@@ -116,4 +114,4 @@ class PlannedGraph(RouteGraph):
                 changed.append((source, None))
                 yield source
             yield None
-        yield from upstream_of(real, changed)
+        yield from upstream_of(self, changed)

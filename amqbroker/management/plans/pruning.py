@@ -4,7 +4,7 @@ Queues, exchanges, policies and links match the pattern by their names, and a bi
 its destination. Users, permissions, virtual hosts, limits and operator policies are never removed.
 
 This works like a garbage collector. Whatever is in use or is no candidate survives, and so does all
-that a survivor leads to (management/route_graph.py).
+that a survivor leads to (management/route_graph.py), as far as traffic.py finds it needed.
 """
 
 from __future__ import annotations
@@ -12,27 +12,30 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
-from typing import Final, NamedTuple, cast, final
+from typing import Final, NamedTuple, final
 
 from amqbroker.auth.permissions import CONFIGURE
 from amqbroker.core.events.audit import POLICYMAKER
 from amqbroker.core.names import RESERVED_PREFIX
 from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT, partitions_of
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
-from amqbroker.exchanges.registry import HEADERS, make_exchange
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, DIRECT, TOPIC
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.link_index import Link, link_index_of
 from amqbroker.management.parameters import COMPONENTS
 from amqbroker.management.plans.deployment import Deployment, destination_of
 from amqbroker.management.plans.losses import Loss, Threat
 from amqbroker.management.plans.plan import Item, Place, Step, identity_of
 from amqbroker.management.plans.planned_graph import PlannedGraph
-from amqbroker.management.route_graph import DELAYED, NOUNS, Link, Route, RouteGraph, own_queues
+from amqbroker.management.plans.traffic import ANY_KEY, Traffic
+from amqbroker.management.route_graph import DELAYED, NOUNS, Route
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules.policies import Policy
 from amqbroker.text.patterns import Pattern, PatternError
 from amqbroker.transfer.link_ends import OWN
-from amqbroker.transfer.shovels.own_queue import SHOVEL, is_shovel_queue
+from amqbroker.transfer.shovels.own_queue import is_shovel_queue
 
 type Losses = Mapping[Place, Loss | None]
 HAS_BINDINGS: Final = "it has bindings that remain"
@@ -129,6 +132,7 @@ class _VhostPruning:
     """`removals` has the candidates in their order, and `reasons` says why some of them stay."""
 
     _graph: PlannedGraph
+    _traffic: Traffic
 
     def __init__(self, pruning: Pruning, vhost: VirtualHost) -> None:
         self._pruning, self._deployment, self._vhost = pruning, pruning.deployment, vhost
@@ -136,21 +140,21 @@ class _VhostPruning:
         self.reasons: dict[object, str] = {}
         self._candidates: set[Destination] = set()
         self._kept: set[Destination] = set()
-        # The queues and exchanges that the document declares or binds, and its bindings by source.
+        # The queues and exchanges that the document declares or binds.
         self._declared: dict[Destination, None] = {}
-        self._bindings: dict[str, list[Item]] = {}
+        # Its bindings by source, and with their sources by destination.
+        self._bindings: dict[str, list[Binding]] = {}
+        self._inputs: dict[Destination, list[tuple[str, Binding]]] = {}
         # The undeclared bindings to those objects, by source.
         self._stale: dict[str, dict[Binding, None]] = {}
-        self._followed: set[tuple[RouteGraph, Route]] = set()
-        # The keys with which routes are known to pass an exchange, each with a reason to keep it.
-        self._traffic: dict[str, dict[str, str]] = {}
 
     def declare(self, section: str, item: Item) -> None:
         if section == "bindings":
-            self._bindings.setdefault(item["source"], []).append(item)
-            self._declared |= dict.fromkeys(
-                [Destination(EXCHANGE, item["source"]), destination_of(item)]
-            )
+            source, end = item["source"], destination_of(item)
+            binding = Binding(end, item["routing_key"], item["arguments"])
+            self._bindings.setdefault(source, []).append(binding)
+            self._inputs.setdefault(end, []).append((source, binding))
+            self._declared |= dict.fromkeys([Destination(EXCHANGE, source), end])
         elif section in ("queues", "exchanges"):
             kind = QUEUE if section == "queues" else EXCHANGE
             self._declared[Destination(kind, item["name"])] = None
@@ -205,7 +209,7 @@ class _VhostPruning:
         return self._vhost.exchanges.get(name) if isinstance(name, str) else None
 
     def _queues_of(self, link: Link) -> list[Place]:
-        found = own_queues(self._vhost, link.name) if link.component == SHOVEL else []
+        found = link_index_of(self._deployment.broker).own_queues(link)
         return [(each.vhost, each.name) for each in found]
 
     def _find_queues(self) -> Iterator[None]:
@@ -291,6 +295,7 @@ class _VhostPruning:
 
     def mark(self, graph: PlannedGraph, removed_links: set[Link]) -> Iterator[None]:
         self._graph, vhost = graph, self._vhost
+        self._traffic = Traffic(graph, self._bindings, self._is_optional)
         busy: list[tuple[Destination, str]] = []
         roots = [(each, "") for each in self._declared]
         for kind, names in (QUEUE, list(vhost.queues)), (EXCHANGE, list(vhost.exchanges)):
@@ -301,13 +306,13 @@ class _VhostPruning:
                 elif not any(link in removed_links and each.role == OWN for link, each in uses):
                     roots.append((target, ""))
                 yield None
-        for end, uses in graph.link_ends.items():
+        for end, uses in list(graph.link_ends.items()):
             for link, each in uses:
                 if link not in removed_links:
                     title = graph.title_of(link)
                     roots.append((end, f"{title} uses it"))
                     for route in graph.routes_of_link(each):
-                        yield from self._follow(graph, route, title, [], roots)
+                        self._traffic.add(route, [], f"{route.kind} of {title} may need it")
                 yield None
         yield from self.keep(busy + roots)
 
@@ -323,26 +328,43 @@ class _VhostPruning:
 
     def keep(self, pending: list[tuple[Destination, str]]) -> Iterator[None]:
         """Keep some objects, each for a reason, and all that they need."""
-        for target, reason in pending:
-            if target not in self._kept:
-                self._kept.add(target)
-                if target in self._candidates:
-                    self.reasons[target] = reason
-                yield from self._add_needs(target, pending)
-            yield None
-        for source, keys in self._traffic.items():
-            if source in self._stale and (exchange := self._vhost.exchanges.get(source)):
-                yield from self._keep_bindings(exchange, keys)
+        traffic = self._traffic
+        while pending or traffic.changed:
+            for target, reason in pending:
+                if target not in self._kept:
+                    self._kept.add(target)
+                    self.reasons |= {target: reason} if target in self._candidates else {}
+                    yield from self._add_needs(target, pending)
+                yield None
+            pending = []
+            for name in list(traffic.changed):
+                for need in traffic.needs(name):
+                    if need is not None:
+                        pending.append(self._use(name, *need))
+                    yield None
+
+    def _use(
+        self, source: str, binding: Binding | None, reason: str, is_last: bool
+    ) -> tuple[Destination, str]:
+        """Keep a binding that a route passes, unless the document replaces it. Return its end."""
+        if binding is None:
+            return Destination(EXCHANGE, source), reason
+        if is_last and binding in self._stale.get(source, ()):
+            self.reasons[source, binding] = f"{reason} (from '{source}', with key '{binding.key}')"
+        return binding.destination, reason
+
+    def _is_optional(self, source: str, binding: Binding) -> bool:
+        return binding.destination in self._candidates or binding in self._stale.get(source, ())
 
     def _add_needs(
         self, target: Destination, needs: list[tuple[Destination, str]]
     ) -> Iterator[None]:
-        vhost, pruning, name = self._vhost, self._pruning, target.name
-        keys = [name]
+        vhost, name = self._vhost, target.name
+        inputs = list(self._inputs.get(target, ()))
         for source, binding in vhost.bindings_to(target):
-            keys.append(binding.key)
             if binding not in self._stale.get(source, ()):
                 needs.append((Destination(EXCHANGE, source), HAS_BINDINGS))
+                inputs.append((source, binding))
             yield None
         if target.kind == QUEUE and (queue := vhost.queues.get(name)):
             if owner := self._owner_of(queue):
@@ -353,61 +375,60 @@ class _VhostPruning:
             partitions = [] if exchange is None else partitions_of(vhost, exchange)
             needs += [(Destination(QUEUE, each.name), "its exchange stays") for each in partitions]
             policy = vhost.policies.for_exchange(name) if exchange and exchange.alternate else None
-        title, graphs = f"{NOUNS[target.kind]} '{name}'", [cast("RouteGraph", self._graph)]
-        if target in self._candidates and policy and policy.name not in self.reasons:
-            for each in self._declared:
-                if each.kind == QUEUE and policy.matches_name(each.name):
-                    break
-                yield None
-            else:
-                self.reasons[policy.name] = f"{title} needs it"
+        title, routes = f"{NOUNS[target.kind]} '{name}'", self._graph.routes_from(target)
         if target in self._candidates:
-            graphs.append(self._graph.before)
-        is_delaying = pruning.why_busy(pruning.exchange_losses, (vhost.name, name))
-        for graph in graphs:
-            for route in graph.routes_from(target):
-                if route.kind != DELAYED or is_delaying:
-                    yield from self._follow(graph, route, title, keys, needs)
-
-    def _follow(
-        self,
-        graph: RouteGraph,
-        route: Route,
-        title: str,
-        likely_keys: list[str],
-        needs: list[tuple[Destination, str]],
-    ) -> Iterator[None]:
-        reach, reason = (yield from graph.reach(route)), f"{route.kind} of {title} may need it"
-        for name in reach.exchanges:
-            keys = likely_keys if route.key is None else [route.key]
-            if name in self._stale:
-                self._traffic.setdefault(name, {}).update(dict.fromkeys(keys or [""], reason))
+            # Its policy stays, so it may keep the routes that it has.
+            routes += self._graph.before.routes_from(target)
+            if policy and policy.name not in self.reasons:
+                yield from self._keep_policy(policy, f"{title} needs it")
+        for route in routes:
+            reason = f"{route.kind} of {title} may need it"
             if route.kind == DELAYED:
-                self.reasons |= {(name, each): reason for each in self._stale.get(name, ())}
-            needs.append((Destination(EXCHANGE, name), reason))
-            yield None
-        if (graph, route) not in self._followed:
-            self._followed.add((graph, route))
-            for name in reach.queues:
-                needs.append((Destination(QUEUE, name), reason))
-                yield None
+                yield from self._keep_delayed(route, reason, needs)
+                continue
+            patterns = (
+                self._key_patterns(name, route, inputs) if target.kind == QUEUE else [ANY_KEY]
+            )
+            if route.exchange != DEFAULT_EXCHANGE:
+                self._traffic.add(route, patterns, reason)
+            elif target.kind == QUEUE:
+                names = patterns if route.key is None else [route.key]
+                needs += [(Destination(QUEUE, each), reason) for each in names]
 
-    def _keep_bindings(self, exchange: Exchange, keys: Mapping[str, str]) -> Iterator[None]:
-        """Keep the stale bindings whose messages no binding of the document would take over."""
-        stale, any_reason = self._stale[exchange.name], next(iter(keys.values()))
-        declared = make_exchange("", exchange.type_name, True, False, False, exchange.arguments)
-        for item in self._bindings.get(exchange.name, ()):
-            declared.bind(destination_of(item), item["routing_key"], item["arguments"])
+    def _key_patterns(
+        self, name: str, route: Route, inputs: list[tuple[str, Binding]]
+    ) -> list[str]:
+        """Return the patterns of the keys with which messages are known to enter a queue."""
+        graph, patterns = self._graph, []
+        for source, binding in inputs:
+            exchange = graph.exchange(source)
+            if exchange and exchange.routing_type in (DIRECT, TOPIC) and binding.key != ANY_KEY:
+                patterns.append(binding.key)
+            # A queue that collects dead letters only returns them to where they came from.
+            elif source not in self._vhost.dead_letter_routes.sources:
+                patterns.append(ANY_KEY)
+        target = graph.exchange(route.exchange)
+        # With the default exchange, the key is the name. A wildcard would match that by accident.
+        is_named = not inputs or (target is not None and target.routing_type == DIRECT)
+        return [*patterns, name] if is_named else patterns
+
+    def _keep_policy(self, policy: Policy, reason: str) -> Iterator[None]:
+        """Keep a policy, unless the document has a queue that must do without it."""
+        for each in self._declared:
+            if each.kind == QUEUE and policy.matches_name(each.name):
+                return
             yield None
-        messages: list[tuple[str, Table | None]] = [(key, None) for key in keys]
-        if exchange.routing_type == HEADERS:
-            messages = [("", each.arguments) for each in stale]
-        needed: dict[Destination, str] = {}
-        for key, headers in messages:
-            if not declared.route(key, headers):
-                needed |= dict.fromkeys(exchange.route(key, headers), keys.get(key, any_reason))
-            yield None
-        for binding in stale:
-            if binding.destination in needed or not declared.has_bindings():
-                self.reasons[exchange.name, binding] = needed.get(binding.destination, any_reason)
-            yield None
+        self.reasons[policy.name] = reason
+
+    def _keep_delayed(
+        self, route: Route, reason: str, needs: list[tuple[Destination, str]]
+    ) -> Iterator[None]:
+        """Keep all that follows a delayed exchange, if it has messages."""
+        pruning = self._pruning
+        if pruning.why_busy(pruning.exchange_losses, (self._vhost.name, route.exchange)):
+            reach = yield from self._graph.reach(route)
+            needs += [(Destination(QUEUE, name), reason) for name in reach.queues]
+            for name in reach.exchanges:
+                needs.append((Destination(EXCHANGE, name), reason))
+                self.reasons |= {(name, each): reason for each in self._stale.get(name, ())}
+                yield None

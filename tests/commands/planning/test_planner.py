@@ -8,6 +8,7 @@ import pytest
 from amqbroker.cli.ctl import dry_run
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.commands.planning import counting as asking
+from amqbroker.commands.planning import stakes
 from amqbroker.commands.registry import On
 from amqbroker.core.cluster_api import is_stranded
 from amqbroker.management.errors import ManagementError
@@ -330,6 +331,17 @@ def test_each_dead_letter_is_routed_by_its_own_key_and_headers(site):
         change = {"x-max-length": 1, "x-dead-letter-exchange": exchange}
         plan = site.plan("change_queue", vhost="/", name="q", arguments=change)
         assert losses(plan) == {"q": expected}
+
+
+def test_the_routes_of_many_dead_letters_are_estimated_from_a_sample(site, monkeypatch):
+    monkeypatch.setattr(stakes, "SAMPLED_MAX", 0)
+    channel = site.fill("q", 0, dead_letter_exchange="amq.direct")
+    channel.queue_bind("q", "amq.fanout")
+    site.fill("dead", 0).queue_bind("dead", "amq.direct", "a")
+    for key in "abbb" * 15:
+        channel.basic_publish("amq.fanout", key, b"m")
+    plan = site.plan("change_queue", vhost="/", name="q", arguments={"x-max-length": 0})
+    assert (losses(plan), plan["losses"][0]["is_estimate"]) == ({"q": (45, 15)}, True)
 
 
 def test_a_full_target_drops_overflow_unless_the_queue_keeps_it(site):

@@ -118,11 +118,84 @@ def keyless(*keys, target="dead"):
 def test_a_binding_of_a_route_goes_only_if_the_file_takes_over_its_messages(site):
     site.apply(keyless("a", "b", "retired"))
     plan = site.apply(keyless("a"), prune=".")
-    assert summary(plan) == []
-    assert spared(plan) == {"dead": "the dead letters of queue 'b' may need it"}
-    assert summary(site.apply(keyless("a", "b"), prune=".")) == ["-bindings:dead"]
+    assert summary(plan) == ["-bindings:dead"]
+    assert spared(plan) == {
+        "dead": "the dead letters of queue 'b' may need it (from 'x', with key 'b')"
+    }
     plan = site.apply(keyless("a", "b", target="new"), prune=".")
     assert summary(plan) == ["+bindings:new"] * 2 + ["-bindings:dead"] * 2
+
+
+RETRIES = {
+    "queues": [
+        queue("work", dead_letter_exchange="retry"),
+        queue("wait", dead_letter_exchange="events", message_ttl=60_000),
+    ],
+    "exchanges": [exchange("events", "topic"), exchange("retry", "topic")],
+    "bindings": [binding("events", "work", "order.*"), binding("retry", "wait", "#")],
+}
+SHOVELLED = {
+    "queues": [queue("work"), queue("in")],
+    "exchanges": [exchange("events", "topic")],
+    "bindings": [binding("events", "work", "order.*")],
+    "parameters": [link(src_queue="in", dest_exchange="events")],
+}
+
+
+@pytest.mark.parametrize("key", ["#", "user.*"])
+@pytest.mark.parametrize("base", [RETRIES, SHOVELLED])
+def test_a_route_into_the_main_exchange_does_not_keep_its_subscribers(site, base, key):
+    def with_audit(*keys):
+        bindings = [*base["bindings"], *(binding("events", "audit", each) for each in keys)]
+        return base | {"queues": [*base["queues"], queue("audit")], "bindings": bindings}
+
+    site.apply(with_audit(key))
+    assert summary(site.apply(with_audit(), prune=".")) == ["-bindings:audit"]
+    site.apply(with_audit(key))
+    assert summary(site.apply(base, prune=".")) == ["-bindings:audit", "-queues:audit"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "bound", "is_kept"),
+    [
+        ("direct", "order.*", "order.paid", True),
+        ("topic", "order.paid", "order.#", True),
+        ("topic", "#", "mail.*", True),
+        ("direct", "order.*", "work", True),
+        ("fanout", "order.*", "", True),
+        ("direct", "order.*", "mail.sent", False),
+    ],
+)
+def test_a_shared_dead_letter_exchange_keeps_the_queues_for_known_keys(
+    site, kind, key, bound, is_kept
+):
+    document = {
+        "queues": [queue("work", dead_letter_exchange="x"), queue("other")],
+        "exchanges": [exchange("x", kind)],
+        "bindings": [binding("amq.topic", "work", key), binding("x", "other", "other")],
+    }
+    site.apply(document)
+    site.apply({"queues": [queue("dead")], "bindings": [binding("x", "dead", bound)]})
+    site.apply(document, prune=".")
+    assert ("dead" in site.counts()) == is_kept
+
+
+def test_a_policy_for_all_names_can_exclude_its_own_targets(site):
+    definitions = {"queues": "dead-letter-exchange", "exchanges": "alternate-exchange"}
+
+    def document(pattern):
+        return {
+            "queues": [queue("work"), queue("dead")],
+            "exchanges": [exchange("dead")],
+            "bindings": [binding("dead", "dead")],
+            "policies": [
+                {"name": kind, "pattern": pattern, "apply-to": kind, "definition": {key: "dead"}}
+                for kind, key in definitions.items()
+            ],
+        }
+
+    site.apply(document(""))
+    assert site.apply(document("^(?!dead$)"))["warnings"] == []
 
 
 def test_a_link_with_waiting_messages_is_pruned_only_on_request(site):

@@ -1,0 +1,65 @@
+"""Finds the links that use a queue or an exchange, without visiting the other links."""
+
+from __future__ import annotations
+
+import json
+from typing import NamedTuple, final
+
+from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.parameters import Parameter
+from amqbroker.exchanges.base import Destination
+from amqbroker.transfer.link_ends import OWN, LinkObject, link_objects
+
+
+class Link(NamedTuple):
+    """The parameter that defines a shovel or an upstream."""
+
+    vhost: str
+    component: str
+    name: str
+
+
+type Uses = dict[Destination, tuple[tuple[Link, LinkObject], ...]]
+
+
+@final
+class LinkIndex:
+    """The objects that links use. A node calls it for each parameter that is set or removed."""
+
+    def __init__(self) -> None:
+        # By the virtual host of the object, which need not be that of the link.
+        self.uses: dict[str, Uses] = {}
+        self._objects: dict[Link, list[LinkObject]] = {}
+        # The virtual hosts whose `uses` no copy shares.
+        self._owned: set[str] = set()
+
+    def __call__(self, vhost: str, key: tuple[str, str], parameter: Parameter | None) -> None:
+        link = Link(vhost, *key)
+        old = self._objects.pop(link, [])
+        new = [] if parameter is None else link_objects(*link, json.loads(parameter.text))
+        if new:
+            self._objects[link] = new
+        for each in old + new:
+            if each.vhost not in self._owned:
+                self._owned.add(each.vhost)
+                self.uses[each.vhost] = dict(self.uses.get(each.vhost, {}))
+            uses, end = self.uses[each.vhost], Destination(each.kind, each.name)
+            others = [use for use in uses.pop(end, ()) if use[0] != link]
+            own = [(link, x) for x in new if x[:3] == each[:3]]
+            uses.update({end: (*others, *own)} if others or own else {})
+
+    def copy(self) -> LinkIndex:
+        other = LinkIndex()
+        other.uses, other._objects = dict(self.uses), dict(self._objects)
+        self._owned.clear()
+        return other
+
+    def own_queues(self, link: Link) -> list[LinkObject]:
+        """Return the queues that end with a link."""
+        return [each for each in self._objects.get(link, ()) if each.role == OWN]
+
+
+def link_index_of(broker: Broker) -> LinkIndex:
+    index = broker.parameter_observer
+    assert isinstance(index, LinkIndex), index
+    return index
