@@ -56,7 +56,7 @@ class RouteGraph:
         self.vhost, self.links = vhost, links
         self.link_ends = links.uses.get(vhost.name, {})
         self._reached: dict[Route, Reach] = {}
-        self._header_names: dict[str, set[str]] = {}
+        self._header_names: dict[Route, set[str]] = {}
 
     # The objects.
 
@@ -186,15 +186,15 @@ class RouteGraph:
 
     def header_names(self, route: Route) -> Paced[set[str]]:
         """Return the headers on which the outcome of a route depends."""
-        names: set[str] = set()
-        for name, exchange in (yield from self.reach(route)).exchanges.items():
-            if exchange.routing_type == HEADERS and name not in self._header_names:
-                found = self._header_names[name] = set()
-                for binding in exchange.bindings():
-                    found.update(binding.arguments)
+        if route not in self._header_names:
+            names: set[str] = set()
+            for exchange in (yield from self.reach(route)).exchanges.values():
+                for binding in exchange.bindings() if exchange.routing_type == HEADERS else ():
+                    names.update(binding.arguments)
                     yield None
-            names.update(self._header_names.get(name, ()))
-        return names
+                yield None
+            self._header_names[route] = names
+        return self._header_names[route]
 
 
 def dead_letter_routes(rules: Rules) -> list[Route]:

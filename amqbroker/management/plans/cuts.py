@@ -67,5 +67,5 @@ def _effect(
             return code, f"go only to {format_names('queue', list(reached))}, which will expire"
         return code, f"go to {after.describe_dead_end(new)}"
     if old == new and lost:
-        return CUT_ROUTE, f"will no longer reach {format_names('queue', lost)}"
+        return CUT_ROUTE, f"can no longer reach {format_names('queue', lost)}"
     return "", ""

@@ -271,7 +271,7 @@ def test_a_plan_names_the_routes_that_it_cuts(site):
         keyless("b", target="new") | {"parameters": [link(src_queue="dead", dest_queue="a")]}
     )
     assert warnings(site.plan("delete_queue", vhost="/", name="dead"), "cut_route") == [
-        "the dead letters of queues 'a', 'b' in vhost '/' will no longer reach queue 'dead'",
+        "the dead letters of queues 'a', 'b' in vhost '/' can no longer reach queue 'dead'",
         "shovel 'link' loses its source queue 'dead' in vhost '/'",
     ]
     text = "the dead letters of queues 'a', 'b' in vhost '/' go to exchange 'x', which is missing"
