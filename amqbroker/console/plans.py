@@ -12,7 +12,7 @@ from amqbroker.text.formats import format_count
 Item = dict[str, Any]
 
 SIGNS: Final = {"create": "+", "change": "~", "delete": "-"}
-NOUNS: Final = {"policies": "policy", "permissions": "permissions of"}
+NOUNS: Final = {"parameters": "link", "policies": "policy", "permissions": "permissions of"}
 # The fields that a line's title has.
 NAMING_FIELDS: Final = (
     *("vhost", "name", "user", "component", "source", "destination", "destination_type"),
@@ -45,13 +45,13 @@ def describe_loss(loss: Mapping[str, Any]) -> str:
     """Describe an item of `losses`, or a plan's `totals`. Return "" if nothing is lost."""
     if loss.get("dropped", 0) is None:
         return "unknown losses: its node did not answer, or dead letters may fill it"
-    about = "about " if loss.get("is_estimate") else ""
+    about = "up to " if loss.get("later") else "about " if loss.get("is_estimate") else ""
     texts = (
         ("dropped", "message", about + "{} dropped"),
         ("unacknowledged", "unacknowledged message", "including {}"),
         ("dead_lettered", "message", about + "{} dead-lettered"),
         ("waiting", "message", about + "{} held as dead letters"),
-        ("later", "message", "{} of these " + LATER),
+        ("later", "message", "of which {} only " + LATER),
         ("consumers", "consumer", "{} cancelled"),
         ("unknown", "queue", "unknown losses in {}"),
         ("routes", "route", "{} to nowhere"),

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from typing import NamedTuple, final
+from typing import NamedTuple, final, override
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions.parameters import Parameter
-from amqbroker.exchanges.base import Destination
+from amqbroker.core.definitions.parameters import LinkDirectory, Parameter
+from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.transfer.link_ends import OWN, LinkObject, link_objects
 
 
@@ -23,8 +23,8 @@ type Uses = dict[Destination, tuple[tuple[Link, LinkObject], ...]]
 
 
 @final
-class LinkIndex:
-    """The objects that links use. A node calls it for each parameter that is set or removed."""
+class LinkIndex(LinkDirectory):
+    """The objects that links use."""
 
     def __init__(self) -> None:
         # By the virtual host of the object, which need not be that of the link.
@@ -33,7 +33,8 @@ class LinkIndex:
         # The virtual hosts whose `uses` no copy shares.
         self._owned: set[str] = set()
 
-    def __call__(self, vhost: str, key: tuple[str, str], parameter: Parameter | None) -> None:
+    @override
+    def put(self, vhost: str, key: tuple[str, str], parameter: Parameter | None) -> None:
         link = Link(vhost, *key)
         old = self._objects.pop(link, [])
         new = [] if parameter is None else link_objects(*link, json.loads(parameter.text))
@@ -48,6 +49,11 @@ class LinkIndex:
             own = [(link, x) for x in new if x[:3] == each[:3]]
             uses.update({end: (*others, *own)} if others or own else {})
 
+    @override
+    def owns_queue(self, vhost: str, name: str) -> bool:
+        uses = self.uses.get(vhost, {}).get(Destination(QUEUE, name), ())
+        return any(each.role == OWN for _, each in uses)
+
     def copy(self) -> LinkIndex:
         other = LinkIndex()
         other.uses, other._objects = dict(self.uses), dict(self._objects)
@@ -60,6 +66,6 @@ class LinkIndex:
 
 
 def link_index_of(broker: Broker) -> LinkIndex:
-    index = broker.parameter_observer
+    index = broker.links
     assert isinstance(index, LinkIndex), index
     return index

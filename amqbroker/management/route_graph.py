@@ -15,9 +15,16 @@ from typing import Final, NamedTuple, final
 
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange, Table
-from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, DIRECT, FANOUT, HEADERS, TOPIC
+from amqbroker.exchanges.registry import (
+    DEFAULT_EXCHANGE,
+    DIRECT,
+    FANOUT,
+    HEADERS,
+    TOPIC,
+    make_exchange,
+)
 from amqbroker.management.link_index import Link, LinkIndex
-from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.rules.effective import NO_LIMIT, Rules
 from amqbroker.transfer.link_ends import DESTINATION, SOURCE, LinkObject
 
 type Paced[T] = Generator[None, None, T]
@@ -158,7 +165,7 @@ class RouteGraph:
                     else:
                         pending.append(end.name)
                 yield None
-            found.queues |= dict.fromkeys(self._unbound_link_queues(exchange))
+            found.queues |= dict.fromkeys(self._link_queues(exchange, keys))
             if not (is_certain and is_routed) and (alternate := self.alternate(exchange)):
                 pending.append(alternate)
 
@@ -166,21 +173,23 @@ class RouteGraph:
         """Return whether a queue exists, or will when a link starts and declares it."""
         return self.rules(name) is not None or Destination(QUEUE, name) in self.link_ends
 
-    def _unbound_link_queues(self, exchange: Exchange) -> list[str]:
-        """Return the queues that links will bind to an exchange when they start."""
-        return [
-            queue.name
-            for link, use in self.link_ends.get(Destination(EXCHANGE, exchange.name), ())
-            for queue in (self.links.own_queues(link) if use.role == SOURCE else ())
-            if not exchange.bindings_to(Destination(QUEUE, queue.name), 1)
-        ]
+    def _link_queues(self, exchange: Exchange, keys: Sequence[str] | None) -> list[str]:
+        """Return the matching queues that links bind to an exchange, or will when they start."""
+        names = []
+        for link, use in self.link_ends.get(Destination(EXCHANGE, exchange.name), ()):
+            for queue in self.links.own_queues(link) if use.role == SOURCE else ():
+                kind = exchange.routing_type if exchange.routing_type in (DIRECT, TOPIC) else FANOUT
+                bound = make_exchange("", kind, True, False, False, {})
+                bound.bind(Destination(QUEUE, queue.name), use.key or "", {})
+                names += [each.name for each in _matches(bound, keys, None)[0]]
+        return names
 
-    def describe_dead_end(self, route: Route) -> str:
+    def describe_dead_end(self, route: Route, verb: str = "is") -> str:
         """Name the target of a route that ends nowhere, and say why it does."""
         if route.exchange == DEFAULT_EXCHANGE and route.key is not None:
-            return f"queue '{route.key}', which is missing"
+            return f"queue '{route.key}', which {verb} missing"
         if self.exchange(route.exchange) is None:
-            return f"exchange '{route.exchange}', which is missing"
+            return f"exchange '{route.exchange}', which {verb} missing"
         subject = "them" if route.key is None else f"the key '{route.key}'"
         return f"exchange '{route.exchange}', which routes {subject} to no queue"
 
@@ -200,6 +209,11 @@ class RouteGraph:
 def dead_letter_routes(rules: Rules) -> list[Route]:
     exchange = rules.dead_letter_exchange
     return [] if exchange is None else [Route(DEAD_LETTERS, exchange, rules.dead_letter_key)]
+
+
+def passes_on(rules: Rules) -> bool:
+    """Return whether a queue sends every message along its route, unless a consumer takes it."""
+    return rules.message_ttl_ms != NO_LIMIT and rules.dead_letter_exchange is not None
 
 
 def _matches(
@@ -227,12 +241,13 @@ def upstream_of(
         if (target, key) in seen or (target, None) in seen:
             continue
         seen.add((target, key))
-        if target.kind == QUEUE:
-            names = vhost.dead_letter_routes.sources.get(DEFAULT_EXCHANGE, {}).get(target.name, {})
-            yield from (Destination(QUEUE, name) for name in list(names))
-        elif target.name != DEFAULT_EXCHANGE:
-            names = dict.fromkeys(vhost.dead_letter_routes.sources_of(target.name, key))
-            yield from (Destination(QUEUE, name) for name in names)
+        # The default exchange leads to a queue by its name.
+        start = (DEFAULT_EXCHANGE, target.name) if target.kind == QUEUE else (target.name, key)
+        for name in vhost.dead_letter_routes.sources_of(*start) if target.name else ():
+            yield Destination(QUEUE, name)
+            if (rules := graph.rules(name)) and passes_on(rules):
+                pending.append((Destination(QUEUE, name), None))
+        if target.kind == EXCHANGE and target.name != DEFAULT_EXCHANGE:
             for name in vhost.alternate_routes.sources_of(target.name, None):
                 yield Destination(EXCHANGE, name)
                 pending.append((Destination(EXCHANGE, name), key))

@@ -52,6 +52,8 @@ BINDINGS = [
 ROUTES = [
     *[{DLX: name} for name in ("fan", "by.key", "by.header", "by.topic", "hop")],
     *[{DLX: "", KEY: "d1"}, {DLX: "", KEY: "d2"}, {DLX: "by.key", KEY: "b"}],
+    # Through a delay queue, and to the queues that the messages' own keys name.
+    *[{DLX: "", KEY: "hold"}, {DLX: ""}],
 ]
 BROKEN_ROUTES = [
     {DLX: "missing"},
@@ -106,6 +108,8 @@ class Round:
         full = {"x-max-length": 1, "x-overflow": "reject-publish"}
         queues += [{"name": "d1", "arguments": choice([{}, full])}, {"name": "d2"}, {"name": "d3"}]
         queues.append({"name": "full", "arguments": full | {"x-max-length": 0}})
+        hold = {"x-message-ttl": HOUR_MS, DLX: "", KEY: "d3"}
+        queues += [{"name": "hold", "arguments": hold}, {"name": "a"}, {"name": "b"}]
         bindings = [
             {"source": source, "destination": end, "routing_key": key, "arguments": arguments}
             | {"destination_type": "queue" if end in TARGETS else "exchange"}
@@ -220,7 +224,7 @@ class Round:
                 ("import_definitions", {"definitions": {"policies": [self.policy()]}}),
                 ("change_queue", {"name": choice(TARGETS), "arguments": limit}),
                 (choice(["delete_queue", "purge_queue"]), {"name": choice(WORKERS + TARGETS)}),
-                ("delete_queue", {"name": choice(TARGETS)}),
+                ("delete_queue", {"name": choice([*TARGETS, *TARGETS, "hold", "a"])}),
                 ("delete_exchange", {"name": choice(EXCHANGES)["name"]}),
                 ("unbind", binding),
                 (link_command, {"name": "out"} if link_command == "restart_shovel" else link),
@@ -313,6 +317,9 @@ class Round:
             for queue in self.document["queues"][: len(WORKERS)]:
                 name, arguments = queue["name"], queue["arguments"]
                 if name not in queues or arguments.get(DLX, "empty") in ("empty", "missing"):
+                    continue
+                # No topology says where this route leads.
+                if arguments[DLX] == "" and KEY not in arguments:
                     continue
                 # The limits have had their effect, and must not drop the new messages.
                 with suppress(ManagementError):

@@ -124,8 +124,8 @@ def _dead_ends(plan: Item) -> list[str]:
 
 
 def _total_of(plan: Item) -> str:
-    waiting = sum(row.get("waiting") or 0 for row in plan["losses"])
-    return describe_loss(plan["totals"] | {"waiting": waiting, "routes": len(_dead_ends(plan))})
+    sums = {x: sum(row.get(x) or 0 for row in plan["losses"]) for x in ("waiting", "later")}
+    return describe_loss(plan["totals"] | sums | {"routes": len(_dead_ends(plan))})
 
 
 def print_plan(plan: Item, *, is_dry_run: bool) -> None:

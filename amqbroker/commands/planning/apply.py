@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any, Final, final
 
@@ -20,7 +20,7 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, Manage
 from amqbroker.management.lookup import is_text
 from amqbroker.management.plans.codes import DEAD_END, LATER
 from amqbroker.management.plans.deployment import Deployment
-from amqbroker.management.plans.plan import Plan, Step
+from amqbroker.management.plans.plan import Item, Plan, Step
 from amqbroker.management.plans.pruning import Pruning
 from amqbroker.server.definitions_file import truncate_lines
 from amqbroker.server.loop.runner import Runner
@@ -92,7 +92,7 @@ class ApplyCommand:
             if not dry_run:
                 if not pruning.allows_loss:
                     dead_ends = [x["text"] for x in plan.lists["warnings"] if x["code"] == DEAD_END]
-                    _refuse(_losses(plan) + dead_ends, "nothing was changed")
+                    _refuse(_losses(plan.lists["losses"]) + dead_ends, "nothing was changed")
                 await self._run(plan, steps, pruning)
         return plan
 
@@ -136,20 +136,30 @@ class ApplyCommand:
     async def _run_step(self, step: Step, allows_loss: bool) -> None:
         is_safe = step.command in SAFE_REMOVALS
         if not (is_safe or allows_loss) and await self._planner.may_destroy(step):
-            # The queues have kept filling since the plan was made.
-            _refuse(_losses(await self._planner.make([step], is_detailed=False)), "")
+            # The queues have kept filling since the plan was made. Later losses depend on the
+            # remaining steps too, so only the plan of all steps can judge them.
+            rows = (await self._planner.make([step], is_detailed=False)).lists["losses"]
+            _refuse(_losses(x for x in rows if _count_of(x) != (x["later"] or 0)), "")
         with IS_FORESEEN.set(is_safe or not allows_loss):
             await self._commands.run(*step)
 
 
-def _losses(plan: Plan) -> list[str]:
+def _count_of(row: Item) -> int | None:
+    return (
+        None
+        if row["dropped"] is None
+        else int(row["dropped"] + row["dead_lettered"] + row["waiting"])
+    )
+
+
+def _losses(rows: Iterable[Item]) -> list[str]:
     """Describe each queue or exchange that loses any message, or may lose some."""
     lines = []
-    for row in plan.lists["losses"]:
+    for row in rows:
         title = f"{row['kind']} '{row['name']}' in vhost '{row['vhost']}' would lose"
-        if row["dropped"] is None:
+        if (count := _count_of(row)) is None:
             lines.append(f"{title} an unknown number of messages")
-        elif count := row["dropped"] + row["dead_lettered"] + row["waiting"]:
+        elif count:
             later = f", {row['later']:,} of them {LATER}" if row["later"] else ""
             lines.append(f"{title} {format_count(count, 'message')}{later}")
     return lines

@@ -115,6 +115,7 @@ class Planner:
                 if step.command == "delete_queue":
                     plan.omit_loss(step.arguments["vhost"], step.arguments["name"])
                 found: Result = dict(plan.totals)
+                found["later"] = sum(row["later"] or 0 for row in plan.lists["losses"])
                 texts = [x["text"] for x in plan.lists["warnings"] if x["code"] == DEAD_END]
                 found["dead_ends"] = truncate_lines(texts)
                 return {name: value for name, value in found.items() if value}

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from typing import TYPE_CHECKING, final
+
+from mypy_extensions import mypyc_attr
 
 from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, encode, parameter_key
 from amqbroker.exchanges.base import Table
@@ -89,7 +90,16 @@ def read_parameter(table: Table) -> Parameter:
     return parameter
 
 
-ParameterObserver = Callable[[str, tuple[str, str], Parameter | None], None]
+@mypyc_attr(allow_interpreted_subclasses=True)
+class LinkDirectory:
+    """What the core knows of links. This one knows none: see management/link_index.py."""
+
+    def put(self, vhost: str, key: tuple[str, str], parameter: Parameter | None) -> None:
+        """Note that a parameter has been set or removed."""
+
+    def owns_queue(self, vhost: str, name: str) -> bool:
+        """Return whether a queue lasts as long as the definition of a link."""
+        return False
 
 
 def put_parameter(
@@ -100,8 +110,7 @@ def put_parameter(
         vhost.parameters.pop(key, None)
     else:
         vhost.parameters[key] = parameter
-    if broker.parameter_observer is not None:
-        broker.parameter_observer(vhost.name, key, parameter)
+    broker.links.put(vhost.name, key, parameter)
 
 
 def forget_vhost(broker: Broker, vhost: VirtualHost) -> None:

@@ -49,7 +49,11 @@ from amqbroker.queues.rules.arguments import (
     queue_type,
     same_value,
 )
-from amqbroker.queues.rules.policies import effective_definition, effective_value
+from amqbroker.queues.rules.policies import (
+    ALTERNATE_EXCHANGE,
+    effective_definition,
+    effective_value,
+)
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.types import is_registered, type_of
 from amqbroker.text.spelling import did_you_mean
@@ -91,6 +95,7 @@ class TopologyChecker:
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
             reader.add_error("arguments.alternate-exchange", "must be a string")
+        self._check_spelling(reader, vhost, name, arguments)
         try:
             exchange = make_exchange(name, kind, durable, auto_delete, internal, arguments)
             check_exchange_type(self._broker.cluster, exchange)
@@ -119,6 +124,15 @@ class TopologyChecker:
         if self._plan.is_deployment and reader.item.get(key) is None:
             reader.add_error(key, "is missing")
         return reader.object_name(key, "")
+
+    def _check_spelling(self, reader: EntryReader, vhost: str, name: str, arguments: Table) -> None:
+        """Report the arguments of a new exchange that only resemble `alternate-exchange`."""
+        plan, found = self._plan, self._broker.vhosts.get(vhost)
+        for key in arguments if found is None or name not in found.exchanges else ():
+            hint = did_you_mean(_bare(key), [ALTERNATE_EXCHANGE], MISSPELLING_SIMILARITY)
+            if hint and key != ALTERNATE_EXCHANGE:
+                text = f"argument {key} of {exchange_resource(name, vhost)} has no effect{hint}"
+                (plan.add_note if plan.is_own_export else plan.add_unknown)(reader, text)
 
     def _note_conflict(self, reader: EntryReader, resource: str, old: Table, new: Table) -> None:
         if not self._plan.is_deployment:
@@ -244,8 +258,10 @@ class TopologyChecker:
                 reader.add_error("arguments", invalid[1])
             elif key in ARGUMENTS and key not in accepted:
                 reader.add_error(f"arguments.{key}", f"not valid for queues of type {kind.name}")
-            elif key.startswith("x-") and key not in (PARTITION_OF_ARGUMENT, *ARGUMENTS):
-                hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
+            elif key not in (PARTITION_OF_ARGUMENT, *ARGUMENTS) and (
+                key.startswith("x-") or f"x-{_bare(key)}" in ARGUMENTS
+            ):
+                hint = did_you_mean(f"x-{_bare(key)}", ARGUMENTS, MISSPELLING_SIMILARITY)
                 text = f"argument {key} of {resource} is stored but has no effect{hint}"
                 # A deployment would remove the argument that was meant.
                 is_misspelt = hint and not self._plan.is_own_export and key not in stored
@@ -328,6 +344,11 @@ class TopologyChecker:
                     f"queues: adding {count} to virtual host '{name}', which has "
                     f"{len(vhost.queues)}, would exceed its limit of {vhost.max_queues}"
                 )
+
+
+def _bare(key: str) -> str:
+    """Return an argument's name without its prefix, and with hyphens."""
+    return key.lower().replace("_", "-").removeprefix("x-")
 
 
 def _properties(exchange: Exchange) -> dict[str, object]:

@@ -25,6 +25,8 @@ _TAG: Final = "tag:yaml.org,2002:"
 _TAGS: Final = {bool: "bool", int: "int", float: "float", type(None): "null"}
 _JSON_SCALAR: Final = re.compile(r"true|false|null|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 _FLAGS: Final = yaml.SafeLoader.bool_values
+# Unlike `no` and `on`, these are booleans in every version of YAML.
+_BOOLEANS: Final = ("True", "TRUE", "False", "FALSE")
 _NULLS: Final = ("null", "Null", "NULL", "~")
 # What follows a text whose end may have become a comment, as in `key: orders. #` or `Team #1`.
 _CUT_BY_COMMENT: Final = re.compile(r" #\S|[ \t]+#[ \t]*(?:[\r\n]|\Z)")
@@ -75,7 +77,7 @@ class DefinitionsReader(YamlReader[object]):
         if text in _NULLS and (kind is TEXT or text != "null"):
             reason = "a value may mean nothing, or be a text: omit the key, or put it in quotes"
             raise YamlError(line_of(event), reason)
-        if kind is FLAG and text.lower() in _FLAGS:
+        if (kind is FLAG and text.lower() in _FLAGS) or (kind is not TEXT and text in _BOOLEANS):
             return _FLAGS[text.lower()]
         if kind is not TEXT and _JSON_SCALAR.fullmatch(text):
             if _CUT_BY_COMMA.match(self.text, event.end_mark.index):

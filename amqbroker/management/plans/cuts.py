@@ -38,7 +38,7 @@ def find_cuts(
                 continue
             for route in after.routes_of_link(use):
                 code, effect = yield from _effect(after, route, route, expiring)
-                yield (CUT_ROUTE, f"{route.kind} of {title} {place} {effect}") if code else None
+                yield (code, f"{route.kind} of {title} {place} {effect}") if code else None
         yield None
 
 
@@ -65,7 +65,7 @@ def _effect(
         code = CUT_ROUTE if new.kind == DELAYED else DEAD_END
         if reached:
             return code, f"go only to {format_names('queue', list(reached))}, which will expire"
-        return code, f"go to {after.describe_dead_end(new)}"
+        return code, f"go to {after.describe_dead_end(new, 'would be')}"
     if old == new and lost:
         return CUT_ROUTE, f"can no longer reach {format_names('queue', lost)}"
     return "", ""

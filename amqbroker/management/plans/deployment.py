@@ -29,6 +29,11 @@ from amqbroker.management.parameters import COMPONENTS, VHOST_LIMITS, link_autho
 from amqbroker.management.plans.plan import Identity, Item, Step, identity_of
 from amqbroker.queues.rules.policies import Policy
 
+ROUTE_ARGUMENTS: Final = (
+    "x-dead-letter-exchange",
+    "x-dead-letter-routing-key",
+    "x-dead-letter-strategy",
+)
 TOPOLOGY: Final = ("exchanges", "queues", "bindings")
 # An ordinary user must not even learn whether these match the broker's.
 PRIVATE_SECTIONS: Final = ("users", "permissions", "topic_permissions", "global_parameters")
@@ -179,17 +184,25 @@ class Deployment:
             item |= {"component": OPERATOR_POLICY, "value": fields} if operator else fields
             section = "parameters" if operator else "policies"
             documents.setdefault(vhost, {}).setdefault(section, []).append(item)
+        all_changes = self._importer.plan.queue_changes
+        for (vhost, name), changes in all_changes.items():
+            # A queue must not be without a route while that moves from its policy to its arguments.
+            keys = ROUTE_ARGUMENTS[: 2 if "x-queue-type" in changes else 3]
+            route = {key: changes[key] for key in keys if changes.get(key) is not None}
+            yield self._change(vhost, name, route) if route and vhost in documents else None
         for document in documents.values():
             # Unlike `set_policy`, an import keeps unknown keys.
             yield Step("import_definitions", {"definitions": document | {"product_name": PRODUCT}})
-        for (vhost, name), changes in self._importer.plan.queue_changes.items():
-            try:
-                if self.user is not None:
-                    self.user.check(CONFIGURE, QUEUE, name, vhost)
-            except AmqpError as error:
-                raise invalid_request_error(error) from None
-            yield self.step("change_queue", vhost=vhost, name=name, arguments=changes)
+        yield from (self._change(*place, changes) for place, changes in all_changes.items())
         yield from self._link_steps([each for each in self._links if _is_changed(*each, changed)])
+
+    def _change(self, vhost: str, name: str, changes: Item) -> Step:
+        try:
+            if self.user is not None:
+                self.user.check(CONFIGURE, QUEUE, name, vhost)
+        except AmqpError as error:
+            raise invalid_request_error(error) from None
+        return self.step("change_queue", vhost=vhost, name=name, arguments=changes)
 
     def _declaration(self, section: str, item: Item) -> Step:
         if section == "bindings":

@@ -55,7 +55,7 @@ class Draft:
         self.broker.now = real.now
         self.broker.authenticators = real.authenticators
         self.broker.global_parameters.update(real.global_parameters)
-        self.links = self.broker.parameter_observer = link_index_of(real).copy()
+        self.links = self.broker.links = link_index_of(real).copy()
         self.copies: defaultdict[str, Copies] = defaultdict(Copies)
         self._included: set[tuple[str, Destination, bool]] = set()
 

@@ -13,7 +13,14 @@ from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.management.plans.letters import DUE, OVERFLOW, WAITING, Letters
 from amqbroker.management.plans.losses import Loss, Stake
 from amqbroker.management.plans.planned_graph import PlannedGraph
-from amqbroker.management.route_graph import DEAD_LETTERS, Paced, Route, RouteGraph
+from amqbroker.management.route_graph import (
+    DEAD_LETTERS,
+    Paced,
+    Route,
+    RouteGraph,
+    dead_letter_routes,
+    passes_on,
+)
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 
 
@@ -158,8 +165,21 @@ class Fates:
 def _targets(
     graph: RouteGraph, letters: Letters, exchange: str | None, key: str | None
 ) -> Paced[list[str]]:
+    """Return the queues that take dead letters, except those whose TTL leads them nowhere."""
     if exchange is None:
         return []
-    route = Route(DEAD_LETTERS, exchange, key)
-    reach = yield from graph.follow(route, letters.keys, letters.headers())
-    return [name for name in reach.queues if name not in letters.died_in]
+    keys, headers = letters.keys if key is None else [key], letters.headers()
+    reach = yield from graph.follow(Route(DEAD_LETTERS, exchange), keys, headers)
+    found = []
+    for first in (name for name in reach.queues if name not in letters.died_in):
+        pending, seen = [(first, keys)], {first, *letters.died_in}
+        for name, own_keys in pending:
+            rules = graph.rules(name)
+            if rules is None or not passes_on(rules) or rules.keeps_dead_letters:
+                found.append(first)
+                break
+            (route,) = dead_letter_routes(rules)
+            onward = (yield from graph.follow(route, own_keys, None)).queues.keys() - seen
+            seen |= onward
+            pending += [(x, own_keys if route.key is None else [route.key]) for x in sorted(onward)]
+    return found

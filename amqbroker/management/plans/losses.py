@@ -22,6 +22,7 @@ from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in, held_count
 from amqbroker.queues.streams import retention
+from amqbroker.transfer.shovels.own_queue import is_shovel_queue
 
 # A limit on bytes that drops more than about this many messages is estimated from their mean size.
 MEASURED_MAX: Final = 100_000
@@ -108,6 +109,9 @@ def is_lower(new: int, old: int) -> bool:
 def gains_expiry(queue: Queue, new: Rules) -> bool:
     """Return whether new rules delete an unused queue that would otherwise last longer."""
     is_temporary = queue.auto_delete or queue.owner != 0
+    # A shovel of this broker keeps its queue. That of another broker has the argument.
+    if is_shovel_queue(queue.arguments) and "x-expires" not in queue.arguments:
+        return False
     return is_lower(new.expires_ms, queue.rules.expires_ms) and not is_temporary
 
 

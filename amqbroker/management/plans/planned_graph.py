@@ -11,8 +11,9 @@ from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exch
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.management.link_index import LinkIndex
 from amqbroker.management.plans.draft import Copies
-from amqbroker.management.route_graph import Paced, RouteGraph, key_of, upstream_of
+from amqbroker.management.route_graph import Paced, RouteGraph, key_of, passes_on, upstream_of
 from amqbroker.queues.rules.effective import Rules
+from amqbroker.transfer.link_ends import OWN
 
 
 @final
@@ -50,9 +51,21 @@ class PlannedGraph(RouteGraph):
         for name, binding in self._copies.bindings:
             source = planned.exchanges.get(name)
             self._copied_counts[name] += 1
+            if source and self._is_left_by_its_link(name, binding):
+                source.unbind(binding.destination, binding.key, binding.arguments)
             if not (source and source.find(binding.destination, binding.key, binding.arguments)):
                 self._unbound.setdefault(name, []).append(binding)
             yield None
+
+    def _is_left_by_its_link(self, source: str, binding: Binding) -> bool:
+        """Return whether a shovel will remove this binding of its queue after an edit."""
+        end = Destination(EXCHANGE, source)
+        return any(
+            (link, binding.key) in [(x, use.key) for x, use in self.before.link_ends.get(end, ())]
+            and (link, binding.key) not in [(x, use.key) for x, use in self.link_ends.get(end, ())]
+            for link, own in self.link_ends.get(binding.destination, ())
+            if own.role == OWN
+        )
 
     @override
     def rules(self, name: str) -> Rules | None:
@@ -107,7 +120,10 @@ class PlannedGraph(RouteGraph):
                 yield None
         for name in [*self._new_rules, *self._planned.queues]:
             source = Destination(QUEUE, name)
-            yield source if self.routes_from(source) != self.before.routes_from(source) else None
+            is_rerouted = self.routes_from(source) != self.before.routes_from(source)
+            if is_rerouted and (rules := self.before.rules(name)) and passes_on(rules):
+                changed.append((source, None))
+            yield source if is_rerouted else None
         for name in [*self._planned.exchanges, *(real.exchanges if self._has_new_policies else ())]:
             source = Destination(EXCHANGE, name)
             if self.routes_from(source) != self.before.routes_from(source):

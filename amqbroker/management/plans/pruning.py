@@ -289,7 +289,7 @@ class _VhostPruning:
                 pruning.why_busy(pruning.queue_losses, x, True) for x in self._queues_of(link)
             )
             if reason := next(filter(None, reasons), ""):
-                self.reasons[link] = f"its queue {reason}"
+                self.reasons[link] = f"its queue {reason}, and stays bound"
             else:
                 yield link
 

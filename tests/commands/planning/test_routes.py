@@ -204,7 +204,9 @@ def test_a_link_with_waiting_messages_is_pruned_only_on_request(site):
     site.wait_for_links("/")
     site.do("pause_link", component="shovel", name="link")
     site.channel().basic_publish("amq.fanout", "", b"m")
-    assert spared(site.apply(NOTHING, prune="link")) == {"link": "its queue has messages"}
+    assert spared(site.apply(NOTHING, prune="link")) == {
+        "link": "its queue has messages, and stays bound"
+    }
     assert "1 message dropped" in site.ctl("delete_shovel", "link", "--dry-run").stdout
     assert site.apply(NOTHING, prune="link", allow_message_loss=True)["totals"]["dropped"] == 1
     assert site.counts() == {"full": 0}
@@ -214,11 +216,14 @@ def test_a_link_with_waiting_messages_is_pruned_only_on_request(site):
     ("document", "text"),
     [
         ({"queues": [queue("user")]}, "lose their route"),
-        ({"queues": [queue("user", dead_letter_exchange="typo")]}, "'typo', which is missing"),
+        (
+            {"queues": [queue("user", dead_letter_exchange="typo")]},
+            "'typo', which would be missing",
+        ),
         ({"queues": [queue("new", dead_letter_exchange="amq.topic")]}, "routes them to no queue"),
         (
             {"queues": [queue("user", **TO_DEAD | {"dead_letter_routing_key": "ded"})]},
-            "queue 'ded', which is missing",
+            "queue 'ded', which would be missing",
         ),
         ({"exchanges": [exchange("x", alternate="typo")]}, "unroutable messages of exchange 'x'"),
         ({"queues": [queue("dead", expires=3_600_000)]}, "queue 'dead', which will expire"),
@@ -274,7 +279,7 @@ def test_a_plan_names_the_routes_that_it_cuts(site):
         "the dead letters of queues 'a', 'b' in vhost '/' can no longer reach queue 'dead'",
         "shovel 'link' loses its source queue 'dead' in vhost '/'",
     ]
-    text = "the dead letters of queues 'a', 'b' in vhost '/' go to exchange 'x', which is missing"
+    text = "dead letters of queues 'a', 'b' in vhost '/' go to exchange 'x', which would be missing"
     assert text in site.ctl("delete_exchange", "x", "--dry-run").stderr
     assert text in site.ctl("delete_exchange", "x").stderr
 
@@ -359,3 +364,70 @@ def test_a_route_is_judged_once_in_a_cluster(cluster):
     cluster.do("delete_queue", name="dead")
     rows = cluster.do("list_findings", disk=True)
     assert [x["name"] for x in rows if x["kind"] == "dead_end" and x["name"]] == ["q"]
+
+
+def test_a_plan_follows_messages_through_delay_queues(site):
+    site.fill("dead", 0)
+    site.fill("second", 0, message_ttl=60_000, dead_letter_exchange="")
+    route = {"dead_letter_exchange": "amq.fanout", "message_ttl": 60_000}
+    channel = site.fill("first", 0, **route)
+    channel.queue_bind("second", "amq.fanout")
+    channel.queue_bind("first", "amq.topic", "#")
+    channel.basic_publish("amq.topic", "dead", b"m")
+    assert losses(site.plan("delete_queue", vhost="/", name="dead")) == {"first": (1, 0)}
+    with pytest.raises(ManagementError, match="'first' in vhost '/' would lose 1 message"):
+        site.apply(NOTHING, prune="dead")
+
+
+def test_overflow_into_a_retry_queue_is_dropped_as_a_cycle(site):
+    site.fill("dead", 0, message_ttl=60_000, **TO_DEAD | {"dead_letter_routing_key": "q"})
+    site.fill("q", 3, **TO_DEAD)
+    plan = site.plan("change_queue", vhost="/", name="q", arguments={"x-max-length": 1})
+    assert losses(plan) == {"q": (2, 0)}
+
+
+def test_a_route_moves_from_a_policy_to_the_arguments_without_a_gap(site):
+    route = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
+    named = {"name": "p", "pattern": "^q"}
+    queues = [queue("q", message_ttl=60_000), queue("dead")]
+    site.apply({"queues": queues, "policies": [named | {"definition": route}]})
+    site.channel().basic_publish("", "q", b"m")
+    real, seen = site.entry.runner.node.broker.vhosts["/"].queues["q"], set()
+    site.entry.environment.commands.on_start = lambda _: seen.add(real.rules.dead_letter_key)
+    queues[0] = queue("q", message_ttl=60_000, **TO_DEAD)
+    site.apply({"queues": queues, "policies": [named | {"definition": {"max-length": 9}}]})
+    assert seen == {"dead"}
+
+
+@pytest.mark.parametrize("edit", [{"src_exchange": "amq.topic"}, {"src_exchange_key": "other"}])
+def test_an_edit_of_a_shovel_may_cut_a_route(site, edit):
+    value = {"src_exchange": "amq.direct", "src_exchange_key": "dead", "dest_queue": "far"}
+    queues = [queue("q", **TO_DEAD | {"dead_letter_exchange": "amq.direct"})]
+    site.apply({"queues": queues, "parameters": [link(**value)]})
+    site.wait_for_links("/")
+    with pytest.raises(ManagementError, match="the dead letters of queue 'q'"):
+        site.apply({"parameters": [link(**value | edit)]})
+
+
+def test_the_queue_of_a_paused_shovel_does_not_expire(site):
+    site.apply({"parameters": [link(src_exchange="amq.fanout", dest_queue="far")]})
+    site.wait_for_links("/")
+    site.do("pause_link", component="shovel", name="link")
+    site.channel().basic_publish("amq.fanout", "", b"m")
+    site.apply({"policies": [{"name": "p", "pattern": "^shovel", "definition": {"expires": 1000}}]})
+    site.running.pass_time(60)
+    assert sum(site.counts().values()) == 1
+
+
+@pytest.mark.parametrize(
+    "document",
+    [
+        {"queues": [{"name": "q", "arguments": {"dead-letter-exchange": "amq.fanout"}}]},
+        {"queues": [{"name": "q", "arguments": {"x_max_length": 5}}]},
+        {"exchanges": [exchange("x") | {"arguments": {"x-alternate-exchange": "amq.fanout"}}]},
+        {"exchanges": [exchange("x") | {"arguments": {"alternate_exchange": "amq.fanout"}}]},
+    ],
+)
+def test_an_argument_in_another_spelling_is_refused(site, document):
+    with pytest.raises(ManagementError, match="did you mean"):
+        site.apply(document)

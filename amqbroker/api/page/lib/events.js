@@ -83,12 +83,14 @@ function destinationOf({ destination, destinations, other_destinations: others }
 // Return the details that are worth reading without opening the event.
 export function gistOf({ action, details, node }) {
   const { messages, reason, text, from, queues, source, changed, ids, dropped, dead_lettered: deadLettered, unknown } = details;
+  const upTo = details.later > 0 ? "up to " : "";
   // A move that runs in the background has its count in the event of its end.
   const hasCount = typeof messages === "number" && details.wait !== false;
   return [
     hasCount && plural(messages, "message"),
-    dropped > 0 && `${plural(dropped, "message")} dropped`,
-    deadLettered > 0 && `${plural(deadLettered, "message")} dead-lettered`,
+    dropped > 0 && `${upTo}${plural(dropped, "message")} dropped`,
+    deadLettered > 0 && `${upTo}${plural(deadLettered, "message")} dead-lettered`,
+    upTo && `of which ${plural(details.later, "message")} only when a timer ends or a consumer stops`,
     unknown > 0 && `unknown losses in ${plural(unknown, "queue")}`,
     details.dead_ends && [details.dead_ends].flat().join(". "),
     Array.isArray(ids) && ids.join(", "),
