@@ -43,6 +43,8 @@ def loss_lines(plan: Item) -> Iterator[str]:
 
 def describe_loss(loss: Mapping[str, Any]) -> str:
     """Describe an item of `losses`, or a plan's `totals`. Return "" if nothing is lost."""
+    if loss.get("kind") == "shovel":
+        return "unknown losses: its queue is in another broker"
     if loss.get("dropped", 0) is None:
         return "unknown losses: its node did not answer, or dead letters may fill it"
     about = "up to " if loss.get("later") else "about " if loss.get("is_estimate") else ""

@@ -8,7 +8,7 @@ from typing import NamedTuple, final, override
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.parameters import LinkDirectory, Parameter
 from amqbroker.exchanges.base import QUEUE, Destination
-from amqbroker.transfer.link_ends import OWN, LinkObject, link_objects
+from amqbroker.transfer.link_ends import OWN, LinkObject, has_remote_queue, link_objects
 
 
 class Link(NamedTuple):
@@ -29,6 +29,8 @@ class LinkIndex(LinkDirectory):
     def __init__(self) -> None:
         # By the virtual host of the object, which need not be that of the link.
         self.uses: dict[str, Uses] = {}
+        # The shovels whose own queue is in another broker.
+        self.remote: set[Link] = set()
         self._objects: dict[Link, list[LinkObject]] = {}
         # The virtual hosts whose `uses` no copy shares.
         self._owned: set[str] = set()
@@ -37,7 +39,9 @@ class LinkIndex(LinkDirectory):
     def put(self, vhost: str, key: tuple[str, str], parameter: Parameter | None) -> None:
         link = Link(vhost, *key)
         old = self._objects.pop(link, [])
-        new = [] if parameter is None else link_objects(*link, json.loads(parameter.text))
+        value = {} if parameter is None else json.loads(parameter.text)
+        new = link_objects(*link, value)
+        (self.remote.add if has_remote_queue(*key, value) else self.remote.discard)(link)
         if new:
             self._objects[link] = new
         for each in old + new:
@@ -57,12 +61,16 @@ class LinkIndex(LinkDirectory):
     def copy(self) -> LinkIndex:
         other = LinkIndex()
         other.uses, other._objects = dict(self.uses), dict(self._objects)
+        other.remote = set(self.remote)
         self._owned.clear()
         return other
 
+    def objects(self, link: Link) -> list[LinkObject]:
+        return self._objects.get(link, [])
+
     def own_queues(self, link: Link) -> list[LinkObject]:
         """Return the queues that end with a link."""
-        return [each for each in self._objects.get(link, ()) if each.role == OWN]
+        return [each for each in self.objects(link) if each.role == OWN]
 
 
 def link_index_of(broker: Broker) -> LinkIndex:

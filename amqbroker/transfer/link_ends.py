@@ -62,6 +62,17 @@ def link_objects(
     return []
 
 
+def has_remote_queue(component: str, name: str, value: object) -> bool:
+    """Return whether a parameter's value gives a shovel a queue of its own in another broker."""
+    try:
+        source = read_settings(name, value).source if component == SHOVEL else None
+    except InvalidLinkError:
+        return False
+    if source is None or source.exchange is None:
+        return False
+    return any(not uri.is_local for uri in source.spec.uris)
+
+
 def _shovel_objects(link: LinkId, settings: ShovelSettings) -> list[LinkObject]:
     source, destination = settings.source, settings.destination
     found = []

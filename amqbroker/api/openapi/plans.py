@@ -40,7 +40,7 @@ _QUEUE: Final = record(
 )
 _LOSS: Final = record(
     **alike("vhost name", text()),
-    kind=choice(("queue", "exchange")),
+    kind=choice(("queue", "exchange", "shovel")),
     dropped=nullable(integer("Null, like the other numbers, if the queue's node did not answer.")),
     dead_lettered=nullable(integer()),
     unacknowledged=nullable(integer("The dropped messages that consumers hold.")),

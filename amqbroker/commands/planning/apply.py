@@ -81,6 +81,7 @@ class ApplyCommand:
         planner, vhosts = self._planner, pruning.vhosts()
         queues = await planner.counting.queue_losses(pruning.threats)
         exchanges = await planner.counting.exchange_losses(pruning.delayed_exchanges * bool(vhosts))
+        pruning.stopped_links = await planner.counting.stopped_links(pruning.links())
         routing = [*steps, *pruning.policy_steps()] if vhosts else []
         async with planner.rehearsed(routing, vhosts) as routes:
             await collect(pruning.mark(routes.graphs, queues, exchanges))

@@ -14,6 +14,7 @@ from amqbroker.commands.registry import Commands, Rows
 from amqbroker.core.cluster_api import is_stranded
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.management.errors import REFUSED, ManagementError
+from amqbroker.management.link_index import Link, link_index_of
 from amqbroker.management.plans.cuts import find_cuts
 from amqbroker.management.plans.fates import Fates
 from amqbroker.management.plans.losses import Loss, Stake, Threat, gains_expiry, may_lose_arrivals
@@ -59,6 +60,21 @@ class Counting:
             plan.add_loss(*each)
         for place, loss in (await self.exchange_losses(plan.deleted_exchanges)).items():
             plan.add_loss("exchange", place, loss)
+        ended = link_index_of(plan.draft.real).remote - plan.draft.links.remote
+        for link in await self.stopped_links(sorted(ended)):
+            plan.add_loss("shovel", (link.vhost, link.name), None)
+
+    async def stopped_links(self, links: list[Link]) -> list[Link]:
+        """Return those shovels whose queue is in another broker, and that are not emptying it."""
+        remote = link_index_of(self._runner.node.broker).remote
+        links = [each for each in links if each in remote]
+        rows = (await self.rows("list_links") or []) if links else []
+        running = {
+            Link(x["vhost"], x["component"], x["parameter"])
+            for x in rows
+            if x["state"] == "running"
+        }
+        return [each for each in links if each not in running]
 
     async def _follow_routes(
         self,

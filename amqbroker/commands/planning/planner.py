@@ -26,7 +26,7 @@ from amqbroker.management.route_graph import RouteGraph, is_fed, key_of
 from amqbroker.server.definitions_file import truncate_lines
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
-from amqbroker.transfer.link_ends import link_objects
+from amqbroker.transfer.link_ends import has_remote_queue, link_objects
 
 # Set while a command runs whose caller knows that it has no losses to announce.
 IS_FORESEEN: Final = ContextVar("is_foreseen", default=False)
@@ -142,8 +142,11 @@ class Planner:
     def _ends_own_queue(self, given: Item) -> bool:
         """Return whether setting or clearing a parameter deletes the queue of a shovel."""
         link = Link(*(str(given.get(field)) for field in Link._fields))
-        old = link_index_of(self._broker).own_queues(link)
-        return bool(old) and not {*old} <= {*link_objects(*link, given.get("value") or {})}
+        links, value = link_index_of(self._broker), given.get("value") or {}
+        if link in links.remote and not has_remote_queue(link.component, link.name, value):
+            return True
+        old = links.own_queues(link)
+        return bool(old) and not {*old} <= {*link_objects(*link, value)}
 
     # Clients.
 

@@ -44,10 +44,14 @@ def document_steps(data: bytes) -> Steps[dict[str, Any]]:
         check_surrogates(document, data)
     else:
         # Imported lazily, so that a broker with a JSON file starts faster.
+        from amqbroker.management.definitions.export import SECTIONS
         from amqbroker.management.definitions.yaml_files import DefinitionsReader
 
         if (document := (yield from DefinitionsReader(text).read())) is None:
             raise ValueError("the file is empty")
+        # Many a saved error, such as `404: Not Found`, is valid YAML.
+        if isinstance(document, dict) and document.keys().isdisjoint(SECTIONS):
+            raise ValueError("the file has no section of definitions, such as queues")
     if not isinstance(document, dict):
         raise ValueError(
             "definitions must be a JSON object or a YAML mapping, with lists such as queues"

@@ -73,7 +73,11 @@ def drops_on_purpose(queue: Queue) -> bool:
 def is_for_delays(queue: Queue) -> bool:
     """Return whether dead-lettering seems to be the only way in which messages are to leave."""
     has_target = queue.rules.dead_letter_exchange is not None
-    return has_target and _is_unused(queue) and _DELAY_NAME.search(queue.name) is not None
+    return has_target and _is_unused(queue) and has_delay_name(queue.name)
+
+
+def has_delay_name(name: str) -> bool:
+    return _DELAY_NAME.search(name) is not None
 
 
 def _is_unused(queue: Queue) -> bool:

@@ -20,7 +20,7 @@ from amqbroker.core.names import RESERVED_PREFIX
 from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT, partitions_of
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
-from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, DIRECT, TOPIC
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.link_index import Link, link_index_of
 from amqbroker.management.parameters import COMPONENTS
@@ -28,6 +28,7 @@ from amqbroker.management.plans.deployment import Deployment, destination_of
 from amqbroker.management.plans.losses import Loss, Threat
 from amqbroker.management.plans.plan import Item, Place, Step, identity_of
 from amqbroker.management.plans.planned_graph import PlannedGraph
+from amqbroker.management.plans.route_keys import RouteKeys
 from amqbroker.management.plans.traffic import ANY_KEY, Traffic
 from amqbroker.management.route_graph import DELAYED, NOUNS, Route
 from amqbroker.management.values import table_to_json
@@ -67,6 +68,8 @@ class Pruning:
         self.delayed_exchanges: list[Place] = []
         self.queue_losses: Losses = {}
         self.exchange_losses: Losses = {}
+        # The shovels that may have a backlog in another broker. Set this before `mark`.
+        self.stopped_links: list[Link] = []
         self._vhosts: dict[str, _VhostPruning] = {}
 
     def find_candidates(self) -> Iterator[None]:
@@ -85,6 +88,10 @@ class Pruning:
     def vhosts(self) -> list[str]:
         """Return the virtual hosts that have candidates."""
         return list(self._vhosts)
+
+    def links(self) -> list[Link]:
+        removals = (x for each in self._vhosts.values() for x in each.removals)
+        return [each.subject for each in removals if isinstance(each.subject, Link)]
 
     def policy_steps(self) -> list[Step]:
         removals = (x for each in self._vhosts.values() for x in each.removals)
@@ -133,6 +140,7 @@ class _VhostPruning:
 
     _graph: PlannedGraph
     _traffic: Traffic
+    _keys: RouteKeys
 
     def __init__(self, pruning: Pruning, vhost: VirtualHost) -> None:
         self._pruning, self._deployment, self._vhost = pruning, pruning.deployment, vhost
@@ -290,12 +298,15 @@ class _VhostPruning:
             )
             if reason := next(filter(None, reasons), ""):
                 self.reasons[link] = f"its queue {reason}, and stays bound"
+            elif link in pruning.stopped_links and not pruning.allows_loss:
+                self.reasons[link] = "its queue in another broker may have messages"
             else:
                 yield link
 
     def mark(self, graph: PlannedGraph, removed_links: set[Link]) -> Iterator[None]:
         self._graph, vhost = graph, self._vhost
         self._traffic = Traffic(graph, self._bindings, self._is_optional)
+        self._keys = RouteKeys(graph, self._inputs_of, self._candidates)
         busy: list[tuple[Destination, str]] = []
         roots = [(each, "") for each in self._declared]
         for kind, names in (QUEUE, list(vhost.queues)), (EXCHANGE, list(vhost.exchanges)):
@@ -312,7 +323,9 @@ class _VhostPruning:
                     title = graph.title_of(link)
                     roots.append((end, f"{title} uses it"))
                     for route in graph.routes_of_link(each):
-                        self._traffic.add(route, [], f"{route.kind} of {title} may need it")
+                        self._traffic.add(
+                            route, self._keys.of_link(link), f"{route.kind} of {title} may need it"
+                        )
                 yield None
         yield from self.keep(busy + roots)
 
@@ -360,11 +373,8 @@ class _VhostPruning:
         self, target: Destination, needs: list[tuple[Destination, str]]
     ) -> Iterator[None]:
         vhost, name = self._vhost, target.name
-        inputs = list(self._inputs.get(target, ()))
-        for source, binding in vhost.bindings_to(target):
-            if binding not in self._stale.get(source, ()):
-                needs.append((Destination(EXCHANGE, source), HAS_BINDINGS))
-                inputs.append((source, binding))
+        for source, _ in self._inputs_of(target):
+            needs.append((Destination(EXCHANGE, source), HAS_BINDINGS))
             yield None
         if target.kind == QUEUE and (queue := vhost.queues.get(name)):
             if owner := self._owner_of(queue):
@@ -386,31 +396,19 @@ class _VhostPruning:
             if route.kind == DELAYED:
                 yield from self._keep_delayed(route, reason, needs)
                 continue
-            patterns = (
-                self._key_patterns(name, route, inputs) if target.kind == QUEUE else [ANY_KEY]
-            )
+            is_queue = target.kind == QUEUE
+            patterns = (yield from self._keys.of_queue(name, route)) if is_queue else [ANY_KEY]
             if route.exchange != DEFAULT_EXCHANGE:
                 self._traffic.add(route, patterns, reason)
-            elif target.kind == QUEUE:
+            elif is_queue:
                 names = patterns if route.key is None else [route.key]
                 needs += [(Destination(QUEUE, each), reason) for each in names]
 
-    def _key_patterns(
-        self, name: str, route: Route, inputs: list[tuple[str, Binding]]
-    ) -> list[str]:
-        """Return the patterns of the keys with which messages are known to enter a queue."""
-        graph, patterns = self._graph, []
-        for source, binding in inputs:
-            exchange = graph.exchange(source)
-            if exchange and exchange.routing_type in (DIRECT, TOPIC) and binding.key != ANY_KEY:
-                patterns.append(binding.key)
-            # A queue that collects dead letters only returns them to where they came from.
-            elif source not in self._vhost.dead_letter_routes.sources:
-                patterns.append(ANY_KEY)
-        target = graph.exchange(route.exchange)
-        # With the default exchange, the key is the name. A wildcard would match that by accident.
-        is_named = not inputs or (target is not None and target.routing_type == DIRECT)
-        return [*patterns, name] if is_named else patterns
+    def _inputs_of(self, target: Destination) -> list[tuple[str, Binding]]:
+        """Return the bindings that lead to an object that survives, with their sources."""
+        real = self._vhost.bindings_to(target)
+        kept = [(source, x) for source, x in real if x not in self._stale.get(source, ())]
+        return kept + self._inputs.get(target, [])
 
     def _keep_policy(self, policy: Policy, reason: str) -> Iterator[None]:
         """Keep a policy, unless the document has a queue that must do without it."""

@@ -163,6 +163,8 @@ def test_a_route_into_the_main_exchange_does_not_keep_its_subscribers(site, base
         ("topic", "#", "mail.*", True),
         ("direct", "order.*", "work", True),
         ("fanout", "order.*", "", True),
+        ("topic", "order.*", "*.paid", True),
+        ("topic", "order.*", "work", True),
         ("direct", "order.*", "mail.sent", False),
     ],
 )
@@ -178,6 +180,45 @@ def test_a_shared_dead_letter_exchange_keeps_the_queues_for_known_keys(
     site.apply({"queues": [queue("dead")], "bindings": [binding("x", "dead", bound)]})
     site.apply(document, prune=".")
     assert ("dead" in site.counts()) == is_kept
+
+
+@pytest.mark.parametrize("delay", [queue("wait"), queue("hold", message_ttl=60_000)])
+def test_a_retry_keeps_its_way_back_and_the_dead_letter_queue(site, delay):
+    name = delay["name"]
+    document = {
+        "queues": [
+            queue("work", dead_letter_exchange="retry"),
+            {"name": name, "arguments": delay["arguments"] | {"x-dead-letter-exchange": "back"}},
+            queue("other"),
+        ],
+        "exchanges": [exchange(each, "topic") for each in ("retry", "back")],
+        "bindings": [
+            binding("amq.topic", "work", "order.*"),
+            binding("retry", name, "order.paid"),
+            binding("back", "other", "other"),
+        ],
+    }
+    undeclared = [binding("back", "work", "order.*"), binding("retry", "dead", "#")]
+    site.apply(document)
+    site.apply(
+        {
+            "queues": [queue("dead"), queue("old")],
+            "bindings": [*undeclared, binding("back", "old", "old")],
+        }
+    )
+    assert summary(site.apply(document, prune=".")) == ["-bindings:old", "-queues:old"]
+
+
+def test_the_backlog_of_a_shovel_in_another_broker_is_unknown(site):
+    remote = link(src_uri="amqp://127.0.0.1:1", src_exchange="amq.fanout", dest_queue="far")
+    site.apply({"parameters": [remote]})
+    assert "its queue is in another broker" in site.ctl("delete_shovel", "link", "--dry-run").stdout
+    assert "another broker" in spared(site.apply(NOTHING, prune="link"))["link"]
+    assert site.apply(NOTHING, prune="link", allow_message_loss=True)["totals"]["unknown"] == 1
+
+
+def test_an_import_refuses_a_saved_error(site):
+    site.ctl("import_definitions", stdin="404: Not Found", code=65)
 
 
 def test_a_policy_for_all_names_can_exclude_its_own_targets(site):

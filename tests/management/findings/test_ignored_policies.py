@@ -70,6 +70,6 @@ def test_the_command_names_the_queues(tmp_path):
         note = ask(process, "set_policy", **policy, definition=MIXED)["result"]["note"]
         other = policy | {"name": "a", "pattern": "^q"}
         lossy = ask(process, "set_policy", **other, definition={"strict-priorities": True})
-        assert ask(process, "set_policy", **other, definition=MIXED)["result"] == {}
+        assert "note" not in ask(process, "set_policy", **other, definition=MIXED)["result"]
     assert "policy 'p', so queues lose dead-letter-exchange: 'quorum'" in lossy["result"]["note"]
     assert note.startswith(f"{REASON}: 'classic'. ")

@@ -45,7 +45,7 @@ function notices(plan) {
     waiting > 0 && `${qualifier}${plural(waiting, "message")} will wait as dead letters, because no queue takes them.`,
     later > 0 && `${number(later)} of these will go only when a timer ends or a consumer stops.`,
     unknown > 0 &&
-      `The losses of ${plural(unknown, "queue")} are unknown, because a node is down or slow, ` +
+      `The losses of ${plural(unknown, "queue")} are unknown, because a node is down or slow, a queue is in another broker, ` +
         "or because dead letters may displace messages.",
     ...texts(deadEnds, "more route"),
   ];
@@ -70,7 +70,7 @@ const counted = (title, field) => ({
 });
 
 const LOSS_COLUMNS = [
-  { title: "Queue", cell: ({ name, kind }) => [name, kind === "exchange" && [" ", badge("exchange")]] },
+  { title: "Queue", cell: ({ name, kind }) => [name, kind !== "queue" && [" ", badge(kind)]] },
   VHOST_COLUMN,
   counted("Dropped", "dropped"),
   counted("Dead-lettered", "dead_lettered"),
