@@ -54,6 +54,8 @@ class Reach:
     def __init__(self) -> None:
         self.queues: dict[str, None] = {}
         self.exchanges: dict[str, Exchange] = {}
+        # The headers by which those exchanges route, once `header_names` has found them.
+        self.header_names: set[str] | None = None
 
 
 class RouteGraph:
@@ -63,7 +65,8 @@ class RouteGraph:
         self.vhost, self.links = vhost, links
         self.link_ends = links.uses.get(vhost.name, {})
         self._reached: dict[Route, Reach] = {}
-        self._header_names: dict[Route, set[str]] = {}
+        # The exchanges from which all keys lead to the same queues.
+        self._indifferent: dict[str, Reach] = {}
 
     # The objects.
 
@@ -122,9 +125,13 @@ class RouteGraph:
 
     def reach(self, route: Route) -> Paced[Reach]:
         """Return all that a route may lead to. Without `queues`, it provably ends nowhere."""
-        if route not in self._reached:
-            self._reached[route] = yield from self.follow(route, None, None)
-        return self._reached[route]
+        if found := self._reached.get(route) or self._indifferent.get(route.exchange):
+            return found
+        found = self._reached[route] = yield from self.follow(route, None, None)
+        kinds = {each.routing_type for each in found.exchanges.values()}
+        if kinds and kinds.isdisjoint((DIRECT, TOPIC)):
+            self._indifferent[route.exchange] = found
+        return found
 
     def ends_nowhere(self, route: Route) -> Paced[bool]:
         """Return the same as `not reach(route).queues`, but stop at the first queue."""
@@ -195,15 +202,16 @@ class RouteGraph:
 
     def header_names(self, route: Route) -> Paced[set[str]]:
         """Return the headers on which the outcome of a route depends."""
-        if route not in self._header_names:
+        reach = yield from self.reach(route)
+        if reach.header_names is None:
             names: set[str] = set()
-            for exchange in (yield from self.reach(route)).exchanges.values():
+            for exchange in reach.exchanges.values():
                 for binding in exchange.bindings() if exchange.routing_type == HEADERS else ():
                     names.update(binding.arguments)
                     yield None
                 yield None
-            self._header_names[route] = names
-        return self._header_names[route]
+            reach.header_names = names
+        return reach.header_names
 
 
 def dead_letter_routes(rules: Rules) -> list[Route]:

@@ -96,12 +96,10 @@ def use_messages(api):
     for action in ("deliver-now", "delete-messages"):
         api.do("POST", f"queues/v/q/{action}", {"where": {"ref": refs[0]}})
         api.do("POST", f"exchanges/v/n/{action}", {"where": "hello"})
-    api.do(
-        "POST",
-        "exchanges/v/n/publish",
-        {**MESSAGE, "properties": {"headers": {"x-delay": 600_000}}},
-    )
-    api.do("POST", "exchanges/v/n/delete-messages", {"where": "newer_than:1h"})
+    future = {"lang": "py", "task": "t", "id": "i", "eta": "2999-01-01T00:00:00+00:00"}
+    task = {**MESSAGE, "routing_key": "q", "properties": {"headers": future}}
+    api.do("POST", "exchanges/v/amq.default/publish", task)
+    api.do("POST", "queues/v/q/delete-messages", {"where": {"newer_than": "1h", "headers": future}})
     api.do("POST", "queues/v/q/move", {"destination": "n", "where": {"ref": refs[1]}})
     api.do("POST", "queues/v/q/move", {"destination": "n", "rate": 1, "wait": False})
     api.do("DELETE", "queues/v/q/move")

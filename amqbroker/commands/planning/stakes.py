@@ -95,7 +95,7 @@ class _Survey:
         delay_queue = None if name in host.queues else host.find_delay_queue(name)
         queue = self._queue = delay_queue or find_queue(broker, vhost, name)
         loss = loss_by_removal(broker, queue, threat)
-        stake = self._stake = Stake(loss, 0, bool(queue.consumers.all))
+        stake = self._stake = Stake(loss, 0, has_consumers=bool(queue.consumers.all))
         self._threat, self._live = threat, None
         if "delete" in threat or "purge" in threat:
             return stake
@@ -109,7 +109,8 @@ class _Survey:
         last = planned[-1] if planned else queue.rules
         failing = await self._add_failures(last)
         gone = await self._add_overflow(planned, failing)
-        stake.length = int(limited_size(queue, last, True)[0]) - failing - gone
+        length, stake.body_bytes = map(int, limited_size(queue, last, True))
+        stake.length = length - failing - gone
         await self._add_deadlines(last, failing + gone)
         if "headers" in threat and (count := count_in(queue, DEAD_LETTERING)):
             await self._describe(last, letters.WAITING, count, await self._sample(DEAD_LETTERING))

@@ -7,8 +7,11 @@ from collections.abc import Collection, Iterator
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.management.plans.codes import CUT_ROUTE, DEAD_END
 from amqbroker.management.plans.planned_graph import PlannedGraph
-from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Route, RouteGraph
+from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Reach, Route, RouteGraph
 from amqbroker.text.formats import format_names
+
+# The queues that a change takes from a reach, which many routes may share.
+type _Losses = dict[tuple[Reach | None, Reach], list[str]]
 
 
 def find_cuts(
@@ -24,9 +27,10 @@ def find_cuts(
                 if kind in new or not (yield from _is_loop(after.before, source, old[kind])):
                     groups.setdefault((noun, old.get(kind), new.get(kind)), []).append(source.name)
         yield None
+    losses: _Losses = {}
     place = f"in vhost '{after.vhost.name}'"
     for (noun, was, route), names in groups.items():
-        code, effect = yield from _effect(after, was, route, expiring)
+        code, effect = yield from _effect(after, was, route, expiring, losses)
         if code and (named := route or was):
             yield code, f"{named.kind} of {format_names(noun, names)} {place} {effect}"
     for end in dict.fromkeys([*after.deleted, *sources]):
@@ -37,7 +41,7 @@ def find_cuts(
                 yield CUT_ROUTE, f"{title} loses its {lost} {place}"
                 continue
             for route in after.routes_of_link(use):
-                code, effect = yield from _effect(after, route, route, expiring)
+                code, effect = yield from _effect(after, route, route, expiring, losses)
                 yield (code, f"{route.kind} of {title} {place} {effect}") if code else None
         yield None
 
@@ -52,13 +56,21 @@ def _is_loop(graph: RouteGraph, source: Destination, route: Route) -> Paced[bool
 
 
 def _effect(
-    after: PlannedGraph, old: Route | None, new: Route | None, expiring: Collection[str]
+    after: PlannedGraph,
+    old: Route | None,
+    new: Route | None,
+    expiring: Collection[str],
+    losses: _Losses,
 ) -> Paced[tuple[str, str]]:
-    before = {} if old is None else (yield from after.before.reach(old)).queues
-    reached = {} if new is None else (yield from after.reach(new)).queues
-    lost = [name for name in before if name not in reached or name in expiring]
+    was = None if old is None else (yield from after.before.reach(old))
+    before = {} if was is None else was.queues
     if new is None:
         return (DEAD_END, "lose their route, and will be dropped") if before else ("", "")
+    reach = yield from after.reach(new)
+    reached = reach.queues
+    if (was, reach) not in losses:
+        losses[was, reach] = [name for name in before if name not in reached or name in expiring]
+    lost = losses[was, reach]
     # The consumers of a delayed exchange may bind their queues while the messages wait.
     is_new_dead_end = old != new and new.kind != DELAYED
     if all(name in expiring for name in reached) and (before or is_new_dead_end):

@@ -5,8 +5,8 @@ This predicts core/dead_letters/router.py. tests/operator/aftermath.py compares 
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from math import inf
 from typing import NamedTuple, final
 
 from amqbroker.exchanges.base import QUEUE, Destination
@@ -33,6 +33,49 @@ class _Flow(NamedTuple):
     new: Rules
     old_targets: list[str]
     targets: list[str]
+
+
+@final
+class _Target:
+    """A queue with a length limit, and the dead letters that it accepts."""
+
+    def __init__(self, rules: Rules, stake: Stake | None) -> None:
+        self._rules = rules
+        self._length = stake.length if stake else None
+        self._bytes: float = stake.body_bytes if stake else 0
+        self._arrivals = self._later = 0
+        # Those that would arrive without the change too.
+        self.arrivals_anyway = 0
+        self._is_unknown = False
+
+    def offer(self, letters: Letters) -> int:
+        """Return how many of some dead letters the queue accepts."""
+        rules, taken = self._rules, letters.number
+        self._bytes += inf if letters.body_bytes is None else letters.body_bytes
+        if self._length is None or NO_LIMIT < int(rules.max_length_bytes) < self._bytes:
+            self._is_unknown = True
+        elif rules.overflow != DROP_HEAD and rules.max_length != NO_LIMIT:
+            taken = max(min(taken, rules.max_length - self._length - self._arrivals), 0)
+            self._is_unknown |= taken < letters.number and rules.dead_letters_refusals()
+        self._arrivals += taken
+        self._later += taken if letters.cause == DUE else 0
+        return taken
+
+    def loss(self, old: Rules | None) -> Loss | None:
+        """Count the messages that the arrivals push out. Return None if that is unknown."""
+        rules, added = self._rules, self._arrivals
+        limits = rules.max_length, rules.max_length_bytes, rules.overflow
+        if old is not None and limits == (old.max_length, old.max_length_bytes, old.overflow):
+            added -= self.arrivals_anyway
+        if rules.queue_type.retains_messages or (added <= 0 and rules.overflow == DROP_HEAD):
+            return Loss()
+        if self._is_unknown or self._length is None:
+            return None
+        excess = min(self._length + self._arrivals - rules.max_length, added)
+        if excess <= 0 or rules.overflow != DROP_HEAD or rules.max_length == NO_LIMIT:
+            return Loss()
+        is_last = rules.dead_letter_exchange is None
+        return Loss(excess, later=min(excess, self._later)) if is_last else None
 
 
 @final
@@ -82,42 +125,35 @@ class Fates:
 
     def settle(self, stakes: Mapping[str, Stake | None]) -> Iterator[None]:
         """`stakes` has the answers of the limited targets that exist already."""
-        arrivals: Counter[str] = Counter()
-        anyway: Counter[str] = Counter()
-        lengths = {x: each.length if each else None for x, each in stakes.items()}
+        targets = {
+            name: _Target(rules, stakes.get(name, Stake(Loss(), 0)))
+            for name, rules in self.limited_targets.items()
+        }
         for flow in self._flows:
             number = flow.letters.number
-            taken = {x: self._room(x, number, lengths, arrivals) for x in flow.targets}
-            arrivals.update(taken)
-            anyway.update(dict.fromkeys(flow.old_targets, number))
+            taken = [
+                targets[x].offer(flow.letters) if x in targets else number for x in flow.targets
+            ]
+            for name in flow.old_targets:
+                if name in targets:
+                    targets[name].arrivals_anyway += number
             lasting = [name for name in flow.targets if name not in self._expiring]
-            self._book(flow, max(taken.values(), default=0), lasting)
+            self._book(flow, max(taken, default=0), lasting)
             yield None
-        for name, rules in self.limited_targets.items():
-            if rules.overflow == DROP_HEAD and name not in self._expiring:
-                self._displace(name, rules, lengths.get(name, 0), arrivals[name], anyway[name])
+        for name, target in targets.items():
+            loss = target.loss(self._after.before.rules(name))
+            if loss != Loss() and name not in self._expiring:
+                self.displaced[name] = loss
             yield None
         doubted = [name for name, loss in self.displaced.items() if loss is None]
         for name in doubted:
             for route in self._after.routes_from(Destination(QUEUE, name)):
-                for target in (yield from self._after.reach(route)).queues:
-                    found = self._after.rules(target)
-                    if found and found.has_length_limit() and self.displaced.get(target, True):
-                        self._doubt(target)
-                        doubted.append(target)
+                for each in (yield from self._after.reach(route)).queues:
+                    found = self._after.rules(each)
+                    if found and found.has_length_limit() and self.displaced.get(each, True):
+                        self.displaced[each] = None
+                        doubted.append(each)
                     yield None
-
-    def _room(
-        self, name: str, number: int, lengths: Mapping[str, int | None], arrivals: Counter[str]
-    ) -> int:
-        """Return how many of some dead letters a queue accepts."""
-        rules, length = self.limited_targets.get(name), lengths.get(name, 0)
-        if rules is None or rules.overflow == DROP_HEAD:
-            return number
-        if length is None or rules.max_length_bytes != NO_LIMIT or rules.dead_letters_refusals():
-            self._doubt(name)
-            return number
-        return max(min(number, rules.max_length - length - arrivals[name]), 0)
 
     def _book(self, flow: _Flow, taken: int, lasting: list[str]) -> None:
         loss, letters, old, new, old_targets, targets = flow
@@ -139,27 +175,6 @@ class Fates:
             is_as_before = old.at_most_once and targets == old_targets == lasting
             loss.dropped += 0 if is_as_before else dropped
             loss.later += dropped if letters.cause == DUE and not is_as_before else 0
-
-    def _displace(
-        self, name: str, rules: Rules, length: int | None, arrivals: int, anyway: int
-    ) -> None:
-        """Count the messages that dead letters push out of a full `drop-head` queue."""
-        old = self._after.before.rules(name)
-        limits = rules.max_length, rules.max_length_bytes, rules.overflow
-        if old is None or limits != (old.max_length, old.max_length_bytes, old.overflow):
-            anyway = 0
-        if arrivals <= anyway or rules.queue_type.retains_messages:
-            return
-        if length is None or rules.max_length_bytes != NO_LIMIT:
-            self._doubt(name)
-        elif (excess := min(length + arrivals - rules.max_length, arrivals - anyway)) > 0:
-            if rules.dead_letter_exchange is None:
-                self.displaced[name] = Loss(excess)
-            else:
-                self._doubt(name)
-
-    def _doubt(self, name: str) -> None:
-        self.displaced[name] = None
 
 
 def _targets(

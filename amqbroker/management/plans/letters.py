@@ -43,6 +43,8 @@ class Letters(NamedTuple):
     # The queues with which they would form a cycle, and those that they wait for.
     died_in: Sequence[str] = ()
     awaited: Sequence[str] = ()
+    # The size of all their bodies, or None if it is unknown.
+    body_bytes: int | None = None
 
     def headers(self) -> Table | None:
         encoded = self.encoded_headers
@@ -54,6 +56,7 @@ class Sampled(NamedTuple):
 
     position: Position
     message: Message
+    body_bytes: int
     deliveries: int
     expires_at_ms: int
     entry: QueueEntry | None
@@ -73,7 +76,14 @@ class Sample(Collector):
     def add(self, match: Match) -> None:
         kept, whole = self.messages, match.message
         message = Message(0, whole.address, 0, whole.header, b"", False)
-        found = Sampled(match.position, message, match.deliveries, match.expires_at_ms, match.entry)
+        found = Sampled(
+            match.position,
+            message,
+            int(whole.body_bytes()),
+            match.deliveries,
+            match.expires_at_ms,
+            match.entry,
+        )
         insort(kept, found, key=lambda each: each.position)
         self._bytes += len(message.header)
         if len(kept) > self._count_max or self._bytes > SAMPLE_BYTES_MAX:
@@ -100,6 +110,7 @@ def describe(
     builder, deaths = DeadLetterBuilder(), None
     died_in: tuple[str, ...] = ()
     counts: Counter[Letters | None] = Counter()
+    sizes: Counter[Letters] = Counter()
     for each in sample:
         letter = builder.build(each.message, death)
         if letter.deaths is not deaths and not queue.is_delay_queue:
@@ -111,12 +122,13 @@ def describe(
         targets = awaited.get(each.entry, []) if each.entry else []
         alike = Letters(0, cause, *route, keys, encoded, died_in, tuple(targets or ()))
         counts[None if targets is None else alike] += 1
+        sizes[alike] += each.body_bytes
         yield None
     seen = given = 0
     for letters, count in counts.items():
         seen += count
         share = total * seen // len(sample) - given
         given += share
-        yield letters and letters._replace(number=share)
+        yield letters and letters._replace(number=share, body_bytes=sizes[letters] * share // count)
     if not sample and total:
         yield Letters(total, cause, *route)

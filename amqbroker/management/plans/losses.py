@@ -62,8 +62,10 @@ class Stake:
     """A leader's answer. `loss` counts every new dead letter as dead-lettered (see fates.py)."""
 
     loss: Loss
-    # The messages that count towards the queue's limits at rest, or None if that is unknown.
+    # The messages that count towards the queue's limits at rest, or None if that is unknown,
+    # and at most their size.
     length: int | None = None
+    body_bytes: int = 0
     has_consumers: bool = False
     # The values of each `Letters` (letters.py).
     letters: list[Any] = field(default_factory=list)

@@ -414,3 +414,18 @@ def test_ctl_asks_again_if_the_loss_has_grown(site, monkeypatch):
     assert site.counts() == {"q": 4}
     site.ctl("purge_queue", "q", stdin="y\ny\n")
     assert site.counts() == {"q": 0}
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({"x-max-length-bytes": 3}, {}),
+        ({"x-max-length-bytes": 2}, {"dead": (None, None)}),
+        ({"x-max-length": 3, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": ""}, {}),
+        ({"x-max-length": 1}, {"dead": (2, 0)}),
+    ],
+)
+def test_a_limit_counts_the_dead_letters_that_are_on_their_way(site, change, expected):
+    site.fill("dead", 1)
+    site.fill("q", 2, message_ttl=3_600_000, **TO_DEAD)
+    assert losses(site.plan("change_queue", vhost="/", name="dead", arguments=change)) == expected
