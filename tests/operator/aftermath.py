@@ -149,7 +149,7 @@ class Round:
             # Publishing through an exchange lets each message have its own routing key.
             channel.queue_bind(name, "amq.fanout")
             held = random.randrange(4) if DLX in arguments else 0
-            may_be_transient = not held and DLX not in arguments and not self.restarts_at_once
+            may_be_transient = not (held or "x-message-ttl" in arguments or self.restarts_at_once)
             for _ in range(random.randrange(5, 9)):
                 is_transient = may_be_transient and random.random() < 0.5
                 self.publish(channel, "amq.fanout", random.choice("ab"), is_transient)
@@ -226,6 +226,10 @@ class Round:
                 (choice(["delete_queue", "purge_queue"]), {"name": choice(WORKERS + TARGETS)}),
                 ("delete_queue", {"name": choice([*TARGETS, *TARGETS, "hold", "a"])}),
                 ("delete_exchange", {"name": choice(EXCHANGES)["name"]}),
+                (
+                    "change_queue",
+                    {"name": choice(WORKERS), "arguments": {"x-queue-type": "quorum"}},
+                ),
                 ("unbind", binding),
                 (link_command, {"name": "out"} if link_command == "restart_shovel" else link),
             ]
