@@ -49,8 +49,8 @@ def document_steps(data: bytes) -> Steps[dict[str, Any]]:
 
         if (document := (yield from DefinitionsReader(text).read())) is None:
             raise ValueError("the file is empty")
-        # Many a saved error, such as `404: Not Found`, is valid YAML.
-        if isinstance(document, dict) and document.keys().isdisjoint(SECTIONS):
+        # Many a saved error, such as `404: Not Found`, is valid YAML. A request may wrap a file.
+        if isinstance(document, dict) and document.keys().isdisjoint((*SECTIONS, "definitions")):
             raise ValueError("the file has no section of definitions, such as queues")
     if not isinstance(document, dict):
         raise ValueError(

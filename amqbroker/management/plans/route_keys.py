@@ -46,8 +46,8 @@ class RouteKeys:
         reached, rules = (yield from graph.reach(route)).queues, graph.rules(name)
         if name in reached:
             return self._returning(name, route)
-        patterns, is_retry = [], False
-        if has_delay_name(name) or (rules and passes_on(rules)):
+        patterns, is_retry, has_timer = [], False, rules is not None and passes_on(rules)
+        if has_timer or has_delay_name(name):
             ways = [(source, None) for source, _ in self._inputs_of(Destination(QUEUE, name))]
             for way in [(DEFAULT_EXCHANGE, name), *ways]:
                 if (route, *way) not in self._returns:
@@ -63,11 +63,11 @@ class RouteKeys:
         if is_retry:
             return patterns
         entering, target = self._entering(name), graph.exchange(route.exchange)
-        if not entering or (target and target.routing_type == DIRECT and not has_delay_name(name)):
+        if not entering or (target and target.routing_type == DIRECT):
             return [*entering, name]
         # Like a link, a delay queue publishes ordinary messages. Elsewhere, two patterns may
         # overlap although neither matches the other.
-        return [each for each in entering if each != ANY_KEY] if has_delay_name(name) else [ANY_KEY]
+        return entering if has_timer and has_delay_name(name) else [ANY_KEY]
 
     def of_link(self, link: Link) -> list[str]:
         """Return the patterns that select a link's messages, if its source is in this vhost."""

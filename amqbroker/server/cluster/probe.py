@@ -28,8 +28,7 @@ class NodeReport(NamedTuple):
     definitions_version: tuple[int, int]
     # The process token of each connected peer, by node id.
     peers: dict[str, str]
-    # The write count and the bypasses of its newest copy of the register. 0.10 reports neither,
-    # nor `has_served`.
+    # The write count and the bypasses of its newest copy of the register.
     register_count: int = 0
     bypasses: Sequence[Sequence[object]] = ()
     # Whether it has served since its start. Otherwise it knows no non-durable definitions.

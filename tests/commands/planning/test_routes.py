@@ -209,6 +209,19 @@ def test_a_retry_keeps_its_way_back_and_the_dead_letter_queue(site, delay):
     assert summary(site.apply(document, prune=".")) == ["-bindings:old", "-queues:old"]
 
 
+@pytest.mark.parametrize("timer", [{}, {"message_ttl": 60_000}])
+@pytest.mark.parametrize("kind", ["topic", "direct"])
+def test_the_name_of_a_queue_does_not_cut_its_route(site, kind, timer):
+    document = {
+        "queues": [queue("waitlist", dead_letter_exchange="dlx", **timer), queue("other")],
+        "exchanges": [exchange("dlx", kind)],
+        "bindings": [binding("amq.fanout", "waitlist", ""), binding("dlx", "other", "other")],
+    }
+    site.apply(document)
+    site.apply({"queues": [queue("dead")], "bindings": [binding("dlx", "dead", "k")]})
+    assert summary(site.apply(document, prune=".")) == []
+
+
 def test_the_backlog_of_a_shovel_in_another_broker_is_unknown(site):
     remote = link(src_uri="amqp://127.0.0.1:1", src_exchange="amq.fanout", dest_queue="far")
     site.apply({"parameters": [remote]})
