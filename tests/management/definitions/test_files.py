@@ -153,7 +153,7 @@ def test_an_invalid_file_is_refused_with_a_reason(data, reason):
         read(data)
 
 
-@pytest.mark.parametrize("key", ["a", '"a"'])
+@pytest.mark.parametrize("key", ["queues", '"queues"'])
 @pytest.mark.parametrize(("opening", "closing"), [("[", "]"), ('{"a": ', "}")])
 def test_both_formats_have_the_same_limit_of_nesting(key, opening, closing):
     def nested(levels):
