@@ -106,7 +106,8 @@ def _messages(plan, before, after):
             # Dead letters may displace this queue's messages.
             del lost[place]
         else:
-            planned[place] += each["dropped"] + each["dead_lettered"]
+            # aftermath.py checks the part that goes later.
+            planned[place] += each["dropped"] + each["dead_lettered"] - each["later"]
     if +planned != lost:
         yield f"planned to lose {dict(+planned)}, but lost {dict(lost)}"
 

@@ -17,7 +17,6 @@ from amqbroker.cli.ctl.lists import Row, complete_vhost, optional_vhost, vhost_o
 from amqbroker.console.client import complete_from_list, request, request_rows
 from amqbroker.console.inputs import password_from, standard_input
 from amqbroker.console.output import print_info, print_rows, print_warnings
-from amqbroker.text.json_reader import read_json
 
 # A click.option() or click.argument() decorator.
 Parameter = Callable[[Any], Any]
@@ -50,6 +49,9 @@ def _change_command(name: str, help_text: str, success: str, *parameters: Parame
 
 def _parse_json(_context: click.Context, option: click.Parameter, text: str) -> object:
     """Parse a JSON argument."""
+    # Imported lazily, so that the other commands start faster.
+    from amqbroker.text.json_reader import read_json
+
     try:
         return read_json(text)
     except ValueError as error:

@@ -10,8 +10,9 @@ import click
 from amqbroker.cli.ctl.access import parse_json_object
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.definitions import read_definitions
-from amqbroker.cli.ctl.dry_run import YES_OPTION, confirm_losses, print_plan, should_ask
+from amqbroker.cli.ctl.dry_run import YES_OPTION, should_ask
 from amqbroker.cli.ctl.lists import optional_vhost, vhost_option
+from amqbroker.cli.ctl.plan_output import confirm_losses, print_plan
 from amqbroker.console.client import EXIT_UNAVAILABLE, request, request_document, request_rows
 from amqbroker.console.exits import fail
 from amqbroker.console.output import print_info
