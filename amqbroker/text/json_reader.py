@@ -71,6 +71,7 @@ class JsonReader:
         self._text = text
         self._has_unique_keys = has_unique_keys
         hook = _without_duplicates if has_unique_keys else None
+        # The type stubs omit the scanner, which parses one value at an offset.
         self._scan = json.JSONDecoder(object_pairs_hook=hook).scan_once  # type: ignore[attr-defined]
 
     def read(self) -> Steps[Any]:
