@@ -374,6 +374,7 @@ class BrokerHost(ClusterHost):
         components.departure.connection_lost(member_id)
         components.mirrored_queues.connection_lost(member_id)
         components.replica_states.connection_lost(member_id)
+        components.repairs.connection_lost()
         components.claims.connection_lost(member_id)
         components.new_leader.connection_changed(member_id)
         components.sessions.connection_lost(member_id)

@@ -221,8 +221,8 @@ class Cluster:
     def addresses(self) -> dict[str, str]:
         """Return the addresses of the nodes to connect to, by id.
 
-        These are the other members. If the only member has returned with an empty disk, its
-        witnesses must compare their data with each other, although none of them is a member.
+        These are the other members. A node that waits for a witness also connects to the former
+        members, so that all running nodes know which of them has the newest definitions.
         """
         register = self.election.register
         if register is None or self.refusal_reason:
@@ -233,9 +233,8 @@ class Cluster:
         # connection would only wait in its listen queue, and displace the one that it opens.
         absent = [self.election.neighbours[node] for node in self.nodes.awaited]
         peers += [each.member for each in absent if not each.is_silent(self.election.ran_at)]
-        awaited = self.election.witnesses.awaited_nodes
-        if awaited and all(node in self.election.replaced_nodes() for node in register.members):
-            peers += [node for node in register.absent_members.values() if node.id in awaited]
+        if self.election.witnesses.awaited_nodes is not None:
+            peers += [node for node in register.absent_members.values() if node.number != 0]
         for member in peers:
             successor = self.election.successor_of(member)
             is_address_reused = successor is not None and successor.address == member.address

@@ -95,8 +95,8 @@ class DiskVersions:
         if not witnesses.awaited_nodes:
             return (
                 "waiting for an operator: this node stopped last, but has lost definitions to disk "
-                "damage, and no other node was in sync. Run `amqbroker ctl take_over` on the node "
-                "that stopped before it, or on this node if there is none"
+                "damage, and no other node was in sync. Start all nodes that have data, and "
+                f"{self.takeover_advice()}"
             )
         names = " or ".join([f"'{self._nodes.name_of(node)}'" for node in witnesses.awaited_nodes])
         if not self._nodes.is_member(self._nodes.own_id):
@@ -118,8 +118,18 @@ class DiskVersions:
             f"waiting for node {names}: after a total outage, two nodes that were in sync must "
             f"compare their data, because one disk may have lost its latest writes. {limit}. If "
             "they are running, `amqbroker ctl cluster_status` shows why they are unreachable. If "
-            "no such node can return, run `amqbroker ctl take_over`"
+            f"no such node can return, start all others and {self.takeover_advice()}"
         )
+
+    def takeover_advice(self) -> str:
+        """Say on which of the running nodes a takeover loses nothing that they have."""
+        nodes, newer = self._nodes, self._witnesses.newer_peer()
+        if not newer:
+            return "run `amqbroker ctl take_over` on this node"
+        # Release 0.11 would make its own replicas the leaders, even if this node's are newer.
+        is_older = nodes.release_of(newer) < nodes.release_of(nodes.own_id)
+        first = ", after upgrading it" if is_older else ""
+        return f"run `amqbroker ctl take_over` on node '{nodes.name_of(newer)}'{first}"
 
     def _announce_recovery(self) -> None:
         verdict = self._nodes.election.last_verdict

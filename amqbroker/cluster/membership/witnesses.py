@@ -86,6 +86,8 @@ class Witnesses:
                     for node, version in self.peer_versions.items()
                 )
                 return ELECT if is_newest or (has_witness and waited_s >= YIELD_S) else WAIT
+            if all(node in absent for node in register.members):
+                self.awaited_nodes = list(register.members)
             is_member_known = all(node in known for node in register.members)
             return REPLACE if is_newest and is_member_known and self._own_id in witnesses else WAIT
         self.awaited_nodes = absent
@@ -97,6 +99,12 @@ class Witnesses:
     def have_definitions(self, peers: list[str]) -> bool:
         """Return whether all these peers have reported a real version, and not a loss."""
         return all(self.peer_versions.get(node, (0, 0))[0] > 0 for node in peers)
+
+    def newer_peer(self) -> str:
+        """Return the peer with the newest definitions, or "" if none has newer ones."""
+        peers = self.peer_versions
+        newer = [node for node in peers if peers[node][0] > 0 and peers[node] > self.own_version]
+        return max(newer, key=lambda node: peers[node]) if newer else ""
 
     def can_time_out(self) -> bool:
         """Return whether the wait for a witness has a time limit."""

@@ -32,7 +32,7 @@ from amqbroker.cluster.definitions.window import ChangeWindow
 from amqbroker.cluster.membership.nodes import BYPASS_REPLICAS_MIN, Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
-from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
+from amqbroker.cluster.membership.witnesses import TAKE_OVER, WITNESS_NODES_MIN
 from amqbroker.cluster.membership.zones import Zones
 from amqbroker.cluster.replication.evacuation import EVACUATION_DELAY_S, Evacuation
 from amqbroker.cluster.replication.node_loads import Loads, NodeLoads
@@ -166,6 +166,8 @@ class Placements:
                 placement = None if known is None else known.after_forced_recovery(era)
                 if known and placement and self._keeps_offsets(queue, known):
                     placement.offsets = known.offsets
+                if placement and self._nodes.election.last_verdict == TAKE_OVER:
+                    self.succession.takeover_terms[queue.id] = placement.term
             if placement is not None:
                 changes.append(self.record_decision(queue, placement))
         if changes:
@@ -460,15 +462,18 @@ class Placements:
         return found
 
     def force_lead_leaderless_queues(self, node: str) -> int:
-        """Force `node` to lead every leaderless queue that has a replica on `node`. Return the
-        number of such queues.
-
-        These queues may lose messages.
+        """Force a leader for every leaderless queue that has a replica on `node`. Return the number
+        of queues that get one now. These queues may lose messages.
         """
         waiting = self.leaderless_queues(node)
-        for queue in waiting:
-            self.force_leader(queue, node)
-        return len(waiting)
+        return sum([self.force_leader(queue, self.best_leader(queue, node)) for queue in waiting])
+
+    def best_leader(self, queue: Queue, preferred: str) -> str:
+        """Return the node to force as a queue's leader, or "" (`Succession.best_replica`)."""
+        placement = self.latest_placement(queue)
+        if placement is None:
+            return preferred
+        return self.succession.best_replica(queue, placement, preferred)
 
     def queues_only_in_sync_on(self, *removed: str) -> list[Queue]:
         """Return the queues that would lose the last replica with all their confirmed messages if
@@ -489,14 +494,8 @@ class Placements:
     def force_leader(self, queue: Queue, leader: str) -> bool:
         """Force a node to lead a queue even if its replica is incomplete. Return False if the node
         is unreachable.
-
-        A bypassed mirror yields to a running replica that the confirms have waited for.
         """
-        placement, sure = self.latest_placement(queue), self._sure_placement(queue)
-        if placement and sure and leader in placement.in_sync and leader not in sure.in_sync:
-            for node in filter(self._nodes.is_member, sure.in_sync):
-                if self._states.has_condition(node, queue.id, UNVERIFIED):
-                    leader = node
+        placement = self.latest_placement(queue)
         incarnation = self._nodes.incarnation_of(leader)
         if incarnation == 0:
             return False

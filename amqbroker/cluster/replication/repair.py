@@ -38,7 +38,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach, missing_until_of
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import local_key, write_local_record
@@ -140,16 +140,35 @@ class Repairs:
             self._doubt_after_restart(queue)
 
     def doubt_if_eligible(self, queue: Queue) -> bool:
-        """Report the state of an eligible replica, which is compared like that of a restarted one.
+        """Report the state of a replica that may be compared like that of a restarted node: an
+        eligible one, or an outdated one that an operator may force to lead.
 
         Return whether the replica was trusted until now, and so must catch up again.
         """
         placement = queue.placement
-        if placement is None or self._nodes.own_id not in placement.eligible:
+        if placement is None or not (
+            self._nodes.own_id in placement.eligible or self._may_be_forced(queue, placement)
+        ):
             return False
         was_trusted = self._condition(queue) == TRUSTED
         self._doubt(queue, UNVERIFIED)
         return was_trusted
+
+    def _may_be_forced(self, queue: Queue, placement: Placement) -> bool:
+        """Return whether this replica is out of sync, and no in-sync one has kept running."""
+        nodes, holders = self._nodes, self._nodes.holders(queue)
+        if nodes.own_id in holders or nodes.own_id not in placement.replicas or not queue.durable:
+            return False
+        return all(
+            not nodes.is_up(node) or self._states.has_condition(node, queue.id, UNVERIFIED)
+            for node in holders
+        )
+
+    def connection_lost(self) -> None:
+        """Report the outdated replicas whose last in-sync replica may have gone."""
+        for queue in self._broker.queues_by_id.values():
+            if queue.placement is not None and self._may_be_forced(queue, queue.placement):
+                self._doubt(queue, UNVERIFIED)
 
     def is_damaged(self, queue: Queue) -> bool:
         """Return whether the local replica is known to lack data."""

@@ -119,13 +119,14 @@ class Replacements:
         return updated
 
 
-def has_replica(nodes: Nodes, placement: Placement) -> bool:
-    """Return whether this node is assigned a replica, or has inherited the data of an absent node
-    that is assigned a replica.
+def has_replica(nodes: Nodes, placement: Placement, node: str = "") -> bool:
+    """Return whether a node, by default this one, is assigned a replica, or has inherited the data
+    of an absent node that is assigned a replica.
     """
-    return nodes.own_id in placement.replicas or any(
-        node in placement.replicas and not nodes.is_member(node)
-        for node in nodes.election.former_ids
+    node = node or nodes.own_id
+    return node in placement.replicas or any(
+        former in placement.replicas and not nodes.is_member(former)
+        for former in nodes.election.former_ids_of(node)
     )
 
 

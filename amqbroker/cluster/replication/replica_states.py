@@ -132,9 +132,9 @@ class ReplicaStates:
 
     # The local node's reports.
 
-    def has_reported(self) -> bool:
-        """Return whether this node has sent its full list."""
-        return self._nodes.own_id in self._by_node
+    def has_reported(self, node: str = "") -> bool:
+        """Return whether a node, by default this one, has sent its full list."""
+        return (node or self._nodes.own_id) in self._by_node
 
     def report_all(self, states: dict[int, ReplicaState]) -> None:
         """Send the full list for the first time."""

@@ -15,6 +15,9 @@ replicas that left last. Nothing was confirmed after they left. The first rule t
    replica that returns with newer messages sets them aside (repair.py).
 4. All sources are damaged. The newest leads, and the messages that it lacks are lost.
 
+Without a second report, and whenever an operator forces a leader, the newest of all running
+replicas leads, even if it is no source (`best_replica`).
+
 A queue whose confirms need only one disk does not wait for a second report. A non-durable queue
 has only the first rule. A bypassed mirror is no source (bypass.py), but it leads a non-durable
 queue that would otherwise be deleted (planner.py).
@@ -25,8 +28,9 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.membership.witnesses import TAKE_OVER, WITNESS_NODES_MIN
+from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
 from amqbroker.cluster.replication.policies import required_in_sync_for
+from amqbroker.cluster.replication.replacements import has_replica
 from amqbroker.cluster.replication.replica_states import (
     DAMAGED,
     TRUSTED,
@@ -62,6 +66,8 @@ class Succession:
         # The time at which each queue began to wait for a second report, by id, oldest first.
         self._waiting_since: dict[int, float] = {}
         self._has_logged_wait = False
+        # The term in which this node's takeover has left each queue, by id.
+        self.takeover_terms: dict[int, int] = {}
         # The nodes that will never return with their data.
         self._gone_nodes: list[str] = []
 
@@ -151,6 +157,10 @@ class Succession:
         sources = placement.sources() if is_protected else placement.in_sync
         reports: dict[str, ReplicaState] = {}
         absent: list[str] = []
+        is_taken_over = self.takeover_terms.get(queue.id) == placement.term
+        if is_taken_over and not self.best_replica(queue, placement):
+            # A takeover leaves only this node in the register, so the running nodes must rejoin.
+            return None
         for node in sources:
             if self._nodes.is_member(node) and self._nodes.is_up(node):
                 state = self._states.state_of(node, queue.id)
@@ -167,9 +177,48 @@ class Succession:
         if not undamaged:
             self.forget(queue.id)
             return None if absent else Successors(_newest(placement, reports, DAMAGED), True)
-        if not is_protected or not absent or len(reports) >= 2:
-            return Successors(undamaged, self._may_have_newer_backup(placement, sources, reports))
-        return Successors(undamaged, True) if self._has_timed_out(queue) else None
+        if is_protected and len(reports) < 2:
+            if absent and not (is_taken_over or self._has_timed_out(queue)):
+                return None
+            best = self.best_replica(queue, placement, undamaged[0])
+            if absent or best not in undamaged:
+                return Successors([best], True) if best else None
+        return Successors(undamaged, self._may_have_newer_backup(placement, sources, reports))
+
+    def running_replicas(self, placement: Placement) -> list[str]:
+        """Return the connected nodes that have a replica, or have inherited an absent node's."""
+        nodes = self._nodes
+        return [
+            node
+            for node in [nodes.own_id, *nodes.connections]
+            if nodes.is_up(node) and has_replica(nodes, placement, node)
+        ]
+
+    def best_replica(self, queue: Queue, placement: Placement, preferred: str = "") -> str:
+        """Return the running replica with which a queue loses the least, or "" if there is none or
+        one has yet to join and report. `preferred` wins a tie.
+        """
+        states: dict[str, ReplicaState] = {}
+        for node in self.running_replicas(placement):
+            state = self._states.state_of(node, queue.id)
+            if state is None or not self._nodes.is_member(node):
+                return ""
+            states[node] = state
+        sources = self._nodes.without_bypassed(placement).sources()
+        if any(node in sources and state.condition != DAMAGED for node, state in states.items()):
+            states = {node: state for node, state in states.items() if state.condition != DAMAGED}
+        elif current := [
+            node
+            for node in placement.current()
+            if node in states and states[node].condition == TRUSTED
+        ]:
+            # It has not reported its progress, as in release 0.11, but was sent every message.
+            return preferred if preferred in current else current[0]
+        ranks = [
+            (state.progress()[:2], -state.condition, state.progress(), node == preferred, node)
+            for node, state in states.items()
+        ]
+        return max(ranks)[-1] if ranks else ""
 
     def _may_have_newer_backup(
         self, placement: Placement, sources: list[str], reports: dict[str, ReplicaState]
@@ -191,9 +240,6 @@ class Succession:
 
     def _has_timed_out(self, queue: Queue) -> bool:
         election, now = self._nodes.election, self._broker.now
-        if election.last_verdict == TAKE_OVER and len(self._nodes.members()) == 1:
-            # This node has already waited out the timeout before it became the controller.
-            return True
         waited_s = now - self._waiting_since.setdefault(int(queue.id), now)
         return 0 < election.witnesses.timeout_s <= waited_s
 
@@ -227,6 +273,7 @@ class Succession:
 
     def forget_all(self) -> None:
         """End all waits, which belong to an earlier epoch."""
+        self.takeover_terms = {}
         self._waiting_since = {}
         self._has_logged_wait = False
 

@@ -194,35 +194,63 @@ class ClusterCommands:
         return {"warnings": await self._ensemble.maintenance_warnings()}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
-        """Make a node the leader of the replicated queues that have no running in-sync replica."""
+        """Force a leader for a node's queues that have no running in-sync replica. It is that node,
+        unless another running node has a newer replica.
+        """
         member = self._components.nodes.member_named(node, is_running=True)
         if member == "" or not self._components.is_up(member):
             raise ManagementError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
-        leaderless = self._components.placements.leaderless_queues(member)
-        await self._require_stopped(
-            {each for queue in leaderless if queue.placement for each in queue.placement.in_sync}
-        )
+        placements = self._components.placements
+        await self._require_stopped(_replica_nodes(placements.leaderless_queues(member)))
         self._require_controller()
 
-        def let_lead(_broker: Broker) -> tuple[int, int]:
-            placements = self._components.placements
+        def let_lead(_broker: Broker) -> tuple[Result, int]:
             waiting = placements.leaderless_queues(member)
             if waiting and not force:
                 subject = "1 queue is" if len(waiting) == 1 else f"{len(waiting)} queues are"
                 text = (
                     f"{subject} waiting for nodes that are down, and node "
                     f"'{node}' may lack the latest messages: {format_queue_names(waiting)}. "
-                    "Those messages are lost if it becomes the leader. If the other nodes cannot "
-                    "return, use --force"
+                    "Those messages are lost, unless another running node has them. If the other "
+                    "nodes cannot return, use --force"
                 )
                 raise ManagementError(REFUSED, text)
-            for queue in waiting:
-                placements.force_leader(queue, member)
-            return len(waiting), int(_broker.journal.barrier_position())
+            leaders = self._force_leaders(waiting, member)
+            result: Result = {"queues": len(leaders.pop(member, []))}
+            if leaders:
+                result["warnings"] = self._describe_leaders(leaders)
+            return result, int(_broker.journal.barrier_position())
 
-        queues, position = self._runner.administer(let_lead)
+        result, position = self._runner.administer(let_lead)
         await self._runner.wait_durable(position)
-        return {"queues": queues}
+        return result
+
+    def _force_leaders(self, queues: list[Queue], preferred: str) -> dict[str, list[Queue]]:
+        """Let the best running replica lead each queue, and return the queues by leader. Raises
+        ManagementError, and changes nothing, while a running replica cannot be compared.
+        """
+        placements = self._components.placements
+        leaders: dict[str, list[Queue]] = {}
+        for queue in queues:
+            leaders.setdefault(placements.best_leader(queue, preferred), []).append(queue)
+        if "" in leaders:
+            text = (
+                f"a running node may have newer messages of {format_queue_names(leaders[''])}, but "
+                "has not joined the cluster yet. Its log has the reason. Run let_lead when it has "
+                "joined, or stop that node to give up its data"
+            )
+            raise ManagementError(REFUSED, text, retryable=True)
+        for node, led in leaders.items():
+            for queue in led:
+                placements.force_leader(queue, node)
+        return leaders
+
+    def _describe_leaders(self, leaders: dict[str, list[Queue]]) -> list[str]:
+        return [
+            f"node '{self._components.name_of(node)}' has the newest remaining replica of "
+            f"{format_queue_names(queues)}, and now leads"
+            for node, queues in leaders.items()
+        ]
 
     async def forget_cluster_node(self, node: str, force: bool = False) -> Result:
         """Remove a permanently lost node, and delete the queues that had no other replica."""
@@ -233,13 +261,16 @@ class ClusterCommands:
         nodes, replaced = self._components.nodes, self._cluster.election.replaced_nodes()
         stopped = [each for each in nodes.members() + nodes.absent_nodes() if not nodes.is_up(each)]
         members = [each for each in stopped if nodes.name_of(each) == node] or [member]
-        await self._require_stopped(members)
+        placements = self._components.placements
+        outdated = _replica_nodes(placements.queues_only_in_sync_on(*members))
+        await self._require_stopped({*members, *outdated})
         self._require_controller()
         if any(map(self._components.is_up, members)):
             raise ManagementError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
-            lost = self._components.placements.queues_only_in_sync_on(*members)
+            lost = placements.queues_only_in_sync_on(*members)
+            self._require_no_running_replica(lost)
             # Temporary queues were only kept in case the node had paused, and end by themselves.
             lost = [each for each in lost if each.placement is not None or is_unreplicated(each)]
             if lost and not force:
@@ -267,6 +298,19 @@ class ClusterCommands:
         queues, position = self._runner.administer(forget)
         await self._runner.wait_durable(position)
         return {"queues": queues, "warnings": warnings} if warnings else {"queues": queues}
+
+    def _require_no_running_replica(self, queues: list[Queue]) -> None:
+        """Raise ManagementError if deleting these queues would delete a running node's messages."""
+        succession = self._components.placements.succession
+        for queue in queues:
+            placement = queue.placement if queue.durable else None
+            if placement is not None and (running := succession.running_replicas(placement)):
+                name = self._components.name_of(running[0])
+                text = (
+                    f"that would delete {format_queue_names([queue])}, of which node '{name}' has "
+                    f"an outdated replica. Run `amqbroker ctl let_lead {name}` first"
+                )
+                raise ManagementError(REFUSED, text)
 
     async def declare_node_dead(self, node: str) -> Result:
         """End the wait for a silent node, which can still rejoin later."""
@@ -374,32 +418,36 @@ class ClusterCommands:
         if is_running and any(components.is_up(node) for node in peers):
             text = f"the controller, node '{components.name_of(register.controller)}', is running"
             raise ManagementError(REFUSED, f"{text}: use let_lead")
-        for node, version in witnesses.peer_versions.items():
-            if not is_running and version[0] > 0 and version > witnesses.own_version:
-                text = f"node '{components.name_of(node)}' is running and has newer definitions"
-                raise ManagementError(REFUSED, f"{text}: run take_over there")
-        return [
-            node for node in [*register.members, *register.last_left] if node != components.node_id
-        ]
+        if not is_running and (newer := witnesses.newer_peer()):
+            text = f"node '{components.name_of(newer)}' is running and has newer definitions"
+            advice = self._cluster.disk_versions.takeover_advice()
+            raise ManagementError(REFUSED, f"{text}: {advice}")
+        if any(node not in witnesses.peer_versions for node in self._cluster.connections):
+            raise ManagementError(REFUSED, "another node is just connecting", retryable=True)
+        return [node for node in [*peers, *register.last_left] if not components.is_up(node)]
 
     async def take_over(self, force: bool = False) -> Result:
-        """Make this node the controller and the leader of each queue that it has a replica of.
+        """Make this node the controller, and let the newest running replica lead each queue.
 
-        This works even if the node's data is out of date, and therefore requires `force`.
+        This works even if all running nodes are out of date, and therefore requires `force`.
         """
         components, election = self._components, self._cluster.election
+        nodes, placements = components.nodes, components.placements
         await self._require_durable_definitions()
-        await self._require_stopped(self._nodes_to_give_up(), trusts_closed_port=False)
+        self._nodes_to_give_up()
+        known = [*nodes.members(), *nodes.absent_nodes()]
+        await self._require_stopped(known, trusts_closed_port=False)
         # A node may have connected in the meantime.
-        others = self._nodes_to_give_up()
-        names = [components.name_of(node) for node in others]
-        warning = refused_publishes_warning(self._runner.node.broker, components.node_id)
+        names = [components.name_of(node) for node in self._nodes_to_give_up()]
+        warning = ""
+        if not nodes.connections:
+            warning = refused_publishes_warning(self._runner.node.broker, components.node_id)
         if not force:
             text = (
-                f"this node may lack the latest definitions and messages, which are on: "
-                f"{', '.join(sorted(names))}. They are lost if this node takes over, except as "
-                "a copy that those nodes set aside if they return. If they cannot return, use "
-                "--force"
+                "the running nodes may lack the latest definitions and messages, which are on: "
+                f"{', '.join(sorted(names)) or 'a damaged disk'}. They are lost if this node takes "
+                "over, except as a copy that those nodes set aside if they return. If they cannot "
+                "return, start all other nodes, and use --force"
             )
             raise ManagementError(REFUSED, f"{text}. {warning}" if warning else text)
 
@@ -412,19 +460,30 @@ class ClusterCommands:
         queues = self._runner.administer(take_over)
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             await self._runner.wait_turn()
-            # Wait for the report from which returning nodes learn what this node lacks.
-            while not (components.is_controller() and components.replica_states.has_reported()):
+            while not (components.is_controller() and self._have_all_reported()):
                 await self._runner.wait_turn()
         if not components.is_controller():
             raise ManagementError(FAILED, "this node could not write the member list to ZooKeeper")
 
         def lead(_broker: Broker) -> None:
-            # Take over the queues whose local replica is known to be in sync, so that the operator
-            # need not run `let_lead` for them.
-            components.placements.force_lead_leaderless_queues(components.node_id)
+            # Spare the operator a `let_lead` for each running node.
+            for node in [nodes.own_id, *filter(nodes.is_up, nodes.members())]:
+                placements.force_lead_leaderless_queues(node)
+            # The queues that are left wait for a node that has not joined.
+            self._force_leaders(placements.leaderless_queues(nodes.own_id), nodes.own_id)
 
         self._runner.administer(lead)
         return {"queues": queues, "warning": warning}
+
+    def _have_all_reported(self) -> bool:
+        """Return whether all running nodes are members, and have reported on their replicas."""
+        nodes, states = self._components.nodes, self._components.replica_states
+        running = [nodes.own_id, *nodes.connections]
+        return all(nodes.is_member(node) and states.has_reported(node) for node in running)
+
+
+def _replica_nodes(queues: list[Queue]) -> set[str]:
+    return {node for queue in queues if queue.placement for node in queue.placement.replicas}
 
 
 def _is_mirrored_here(queue: Queue, components: ClusterComponents) -> bool:

@@ -27,6 +27,8 @@ def renewal_refusal(
         elif own.is_serving:
             continue
         elif each.report is not None:
+            if each.report.definitions_version > own.definitions_version and not is_restored:
+                return f"node '{member.name}' has newer definitions: run renew_cluster there"
             if recency(each.report) > recency(own):
                 risks.append(f"node '{member.name}' has newer definitions")
         elif member.id in register.members and not is_restored:
