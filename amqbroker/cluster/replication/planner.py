@@ -15,6 +15,9 @@ that holds the fewest replicas, unless that one is slow. Replicas beyond the con
 dropped from the end of the list, once all others are in sync.
 cluster/leadership/rebalance.py moves replicas by this rule.
 
+A queue that is below `min-in-sync` gets surplus replicas at once. They go to the end of the list,
+so the absent replicas keep their data if they return before the copy is complete.
+
 A queue that has ever been replicated keeps a placement, even with a single replica, because its
 term numbers must keep increasing.
 """
@@ -757,7 +760,13 @@ class Placements:
             if self._is_present(node, members, now)
             or self._is_named_and_may_rejoin(node, spec.names)
         ]
-        nodes = self._choose_replicas(queue, spec, placement.leader, present, members, loads)
+        # An incomplete surplus replica displaces no other.
+        kept = [
+            node
+            for index, node in enumerate(present)
+            if not 0 < spec.count <= index or node in placement.current()
+        ]
+        nodes = self._choose_replicas(queue, spec, placement.leader, kept, members, loads)
         nodes = self._fill_with_absent(spec, nodes, placement.replicas)
         if self._evacuation_at == 0:
             self._evacuate(queue, placement, nodes, loads)
@@ -769,7 +778,35 @@ class Placements:
             # Keep the eligible replicas: no other node has the confirmed messages.
             is_gone = self.succession.is_gone
             nodes += [each for each in placement.sources() if not (each in nodes or is_gone(each))]
+        if spec.count > len(in_sync) and len(in_sync) < required_in_sync_for(queue, placement):
+            self._add_surplus(queue, spec, placement, in_sync, nodes, loads)
         return nodes
+
+    def _add_surplus(
+        self,
+        queue: Queue,
+        spec: ReplicaSpec,
+        placement: Placement,
+        in_sync: list[str],
+        nodes: list[str],
+        loads: Loads,
+    ) -> None:
+        """Extend `nodes` until enough of them are running to accept publishes again."""
+        # The policy may just have lowered the number of replicas, and with it the minimum.
+        required = required_in_sync_for(queue, placement.next_version(in_sync, nodes))
+        if len(in_sync) >= min(required, len(nodes)):
+            return
+        # A replica that has never been in sync may be waiting for disk space (disk_budget.py).
+        required += max(min(len(nodes), spec.count) - int(placement.peak_in_sync), 0)
+        members = self._nodes.members()
+        # A copy continues until the queue has recovered, in case a returning node fails again.
+        nodes += [node for node in placement.replicas if node in members and node not in nodes]
+        free = [node for node in members if node not in nodes and node not in self._nodes.stopping]
+        while free and len([node for node in nodes if node in members]) < required:
+            fit = [node for node in free if self.may_lead(node)] or free
+            nodes.append(min([self._rank(queue, node, nodes, loads) for node in fit])[-1])
+            free.remove(nodes[-1])
+            loads.replicas.add(queue, nodes[-1], 1)
 
     def _evacuate(self, queue: Queue, placement: Placement, nodes: list[str], loads: Loads) -> None:
         """Replace as many of the leaving mirrors in `nodes` as the queue needs (evacuation.py)."""

@@ -3,10 +3,21 @@
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.cluster.replication.catch_up import CatchUps
 from amqbroker.cluster.replication.planner import REPLACE_AFTER_S
 from amqbroker.commands.handlers.cluster import refused_publishes_warning
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.defaults import DefaultCluster
+from tests.support.cluster.disk_faults import (
+    HEAL_S,
+    LEAVE_S,
+    confirmed,
+    contents,
+    damage_journal,
+    start_in_turn,
+    stop_in_turn,
+)
 from tests.support.cluster.memory import ClusterNode, MemoryCluster
 from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
 from tests.support.messages import PERSISTENT
@@ -191,3 +202,82 @@ def test_a_two_node_cluster_confirms_with_one_node_down():
     lose(cluster, "b")
     assert is_confirmed(cluster)
     assert under_replicated_count(cluster) == 1
+
+
+# Below `min-in-sync`, a queue does not wait for its absent replicas.
+
+
+def five_nodes(kind="classic"):
+    """Return a cluster with three confirmed messages in a queue on a, b and c. Node b leads."""
+    cluster = DefaultCluster("abcde")
+    channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-queue-type": kind})
+    cluster.advance(1.0)
+    confirmed(cluster, "b", range(3))
+    assert replica_nodes(cluster) == "abc"
+    return cluster
+
+
+def placement_on(cluster, node):
+    placement = queue(cluster, node).placement
+    return "".join(sorted(placement.replicas)), "".join(sorted(placement.in_sync))
+
+
+def stall_copies(monkeypatch, node):
+    """Make a node's catch-ups last, as if the backlog were long."""
+    has_capacity = CatchUps._has_capacity
+    monkeypatch.setattr(
+        CatchUps,
+        "_has_capacity",
+        lambda self, mirror: mirror.node != node and has_capacity(self, mirror),
+    )
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
+@pytest.mark.parametrize("dead", ["ac", "bc", "ab"])
+def test_a_queue_confirms_within_seconds_after_two_of_five_nodes_die(kind, dead):
+    cluster = five_nodes(kind)
+    for node in dead:
+        cluster.nodes[node].stop()
+    cluster.advance(LEAVE_S + 2.0)
+    confirmed(cluster, "e", range(3, 6))
+    replicas, synced = placement_on(cluster, "e")
+    assert (len(replicas), len(synced)) == (3, 2)
+    if kind != "stream":
+        assert contents(cluster, "e") == list(range(6))
+
+
+def test_one_absent_replica_is_not_replaced_early():
+    cluster = five_nodes()
+    stop_in_turn(cluster, "c")
+    assert placement_on(cluster, "b") == ("abc", "ab")
+
+
+@pytest.mark.parametrize("returning", ["ac", "ca"])
+def test_absent_replicas_that_return_during_the_copy_keep_their_places(monkeypatch, returning):
+    cluster = five_nodes()
+    stall_copies(monkeypatch, "d")
+    stop_in_turn(cluster, "ac")
+    assert placement_on(cluster, "b") == ("abcd", "b")
+    start_in_turn(cluster, returning[0])
+    assert placement_on(cluster, "b")[0] == "abc"
+    confirmed(cluster, "b", range(3, 6))
+    start_in_turn(cluster, returning[1])
+    assert placement_on(cluster, "b") == ("abc", "abc")
+
+
+def test_a_surplus_replica_whose_node_dies_is_replaced_too(monkeypatch):
+    cluster = five_nodes()
+    stall_copies(monkeypatch, "d")
+    stop_in_turn(cluster, "acd")
+    assert placement_on(cluster, "b")[1] == "be"
+
+
+def test_the_last_sources_outlast_a_copy_from_a_disk_that_then_fails(monkeypatch):
+    cluster = five_nodes()
+    stall_copies(monkeypatch, "d")
+    stop_in_turn(cluster, "ac")
+    cluster.nodes["b"].stop()
+    damage_journal(cluster, "b", b"message 1")
+    start_in_turn(cluster, "bc")
+    cluster.advance(HEAL_S)
+    assert contents(cluster, "e") == [0, 1, 2]
