@@ -98,6 +98,19 @@ def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue, *, may_assign: bo
     )
 
 
+def awaits_lost_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
+    """Like `awaits_replica`, but ignore the replicas that the queue has never had. Those may wait
+    for disk space for good.
+    """
+    placement = queue.placement
+    return (
+        placement is not None
+        and len([node for node in placement.current() if nodes.is_up(node)])
+        < placement.peak_in_sync
+        and awaits_replica(broker, nodes, queue)
+    )
+
+
 def awaits_slow_replica(nodes: Nodes, queue: Queue) -> bool:
     """Return whether a queue lacks in-sync replicas only until a slow one has caught up. Its
     publishes then wait, instead of being refused.

@@ -14,7 +14,7 @@ from typing import Final, final
 from amqbroker.auth.users import NO_LIMIT, User
 from amqbroker.cluster.components import ClusterComponents
 from amqbroker.cluster.replication.critical_queues import (
-    awaits_replica,
+    awaits_lost_replica,
     lagging_queues,
 )
 from amqbroker.commands.handlers.node import NodeCommands
@@ -114,7 +114,7 @@ class HealthCommands:
             return f"the node is catching up: {len(behind):,} of its replicas are not in sync"
         if self._started_empty:
             queues = [queue for queue in broker.queues_by_id.values() if queue.id not in unfit]
-            if count := sum(awaits_replica(broker, nodes, queue) for queue in queues):
+            if count := sum(awaits_lost_replica(broker, nodes, queue) for queue in queues):
                 return f"the node is new, and {count:,} of the cluster's queues lack a replica"
         self._has_caught_up = True
         return ""
