@@ -1,12 +1,25 @@
 """With the default settings, a cluster of any size keeps every confirmed message that it can."""
 
+from unittest.mock import Mock
+
 import pytest
+from pamqp.commands import Basic
 
 from amqbroker.cluster.replication.critical_queues import awaits_replica, lagging_queues
+from amqbroker.cluster.replication.succession import Succession
+from amqbroker.commands.handlers.health import HealthCommands
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.defaults import DefaultCluster
-from tests.support.cluster.disk_faults import confirmed, power_cut, revert, snapshot, start_in_turn
+from tests.support.cluster.disk_faults import (
+    confirmed,
+    lead,
+    power_cut,
+    revert,
+    snapshot,
+    start_in_turn,
+    stop_in_turn,
+)
 from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.messages import PERSISTENT
 
@@ -119,3 +132,123 @@ def test_added_replicas_wait_for_disk_space_and_leave_half_of_it():
     cluster.advance(5.0)
     assert [in_sync(cluster, name) for name in "qr"] == ["abc", "abc"]
     assert not broker(cluster, "b").cluster.mirrored_queues.disk_budget.waiting_queues
+
+
+def fill(cluster, name="q", count=10):
+    declare(cluster, name=name)
+    ch = channel(cluster, "a")
+    for _ in range(count):
+        ch.publish(bytes(100_000), key=name, properties=PERSISTENT)
+
+
+def with_waiting_replica(names="abc", policy=None):
+    """Return a cluster whose queue is in sync on a and b, while c lacks room for its replica."""
+    cluster = DefaultCluster(names, copies=1)
+    fill(cluster)
+    measure(cluster, "c", 1_000_000)
+    definition = {"ha-mode": "exactly", "ha-params": 3} | (policy or {})
+    set_policy(cluster.administered, "/", "p", "", definition)
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "ab"
+    return cluster
+
+
+def is_confirmed(cluster):
+    ch = channel(cluster, "a")
+    ch.confirm()
+    ch.publish(key="q", properties=PERSISTENT)
+    return isinstance(ch.expect((Basic.Ack, Basic.Nack)), Basic.Ack)
+
+
+def test_a_replica_counts_towards_the_default_minimum_once_it_has_been_in_sync():
+    cluster = with_waiting_replica()
+    stop_in_turn(cluster, "b")
+    assert is_confirmed(cluster)
+    measure(cluster, "c", 10_000_000)
+    start_in_turn(cluster, "b")
+    assert in_sync(cluster) == "abc"
+    stop_in_turn(cluster, "bc")
+    assert not is_confirmed(cluster)
+
+
+def test_nothing_is_confirmed_without_a_replica_that_an_older_controller_made_eligible(monkeypatch):
+    cluster = with_waiting_replica()
+    with monkeypatch.context() as patch:
+        patch.setattr(Succession, "is_protected", lambda *_: True)
+        stop_in_turn(cluster, "b")
+    assert queue(cluster, "a").placement.eligible == ["b"]
+    assert not is_confirmed(cluster)
+
+
+def test_a_waiting_replica_does_not_keep_a_spare_node_from_restoring_the_minimum():
+    cluster = with_waiting_replica("abcd", {"min-in-sync": 2})
+    stop_in_turn(cluster, "b")
+    assert in_sync(cluster) == "ad"
+    assert is_confirmed(cluster)
+
+
+def test_a_node_that_gets_its_first_replica_is_ready_although_another_lacks_room():
+    cluster = DefaultCluster(copies=1)
+    fill(cluster)
+    measure(cluster, "b", 1_000_000)
+    probes = [HealthCommands(cluster.nodes[node].node, Mock(), Mock()) for node in "bc"]
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "ac"
+    assert [probe._catching_up_reason() for probe in probes] == ["", ""]
+
+
+def used_bytes(cluster, node):
+    disk = cluster.nodes[node]._disk
+    return sum(map(len, [*disk.files.values(), *disk.segments.values()]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("takes_lead", [False, True])
+def test_a_restart_grants_added_replicas_no_more_space(takes_lead):
+    cluster, names, room = DefaultCluster(copies=1), "qrstuv", 5_000_000
+    for name in names:
+        fill(cluster, name)
+    measure(cluster, "b", room)
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
+    for _ in range(3):
+        for _ in range(4):
+            cluster.advance(1.0)
+            measure(cluster, "b", room - used_bytes(cluster, "b"))
+        copied = [name for name in names if "b" in in_sync(cluster, name)]
+        assert len(copied) == 2
+        if takes_lead:
+            lead(cluster, "b", copied[0])
+            cluster.advance(1.0)
+        cluster.nodes["b"].stop()
+        cluster.nodes["b"].start()
+        measure(cluster, "b", room - used_bytes(cluster, "b"))
+
+
+@pytest.mark.long
+def test_an_interrupted_copy_needs_room_for_its_remainder():
+    cluster = DefaultCluster(copies=1)
+    fill(cluster, count=100)
+    measure(cluster, "b", 30_000_000)
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
+    cluster.until(lambda: used_bytes(cluster, "b") > 1_000_000)
+    cluster.nodes["b"].stop()
+    cluster.nodes["b"].start()
+    measure(cluster, "b", 10_000_000)
+    cluster.advance(5.0)
+    assert in_sync(cluster) == "ac"
+    measure(cluster, "b", 30_000_000)
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "abc"
+
+
+@pytest.mark.long
+def test_a_short_queue_gets_its_replica_on_a_disk_that_is_more_than_half_full():
+    cluster = DefaultCluster(copies=1)
+    fill(cluster, "long", 30)
+    declare(cluster, "b")
+    confirmed(cluster, "b", range(3))
+    measure(cluster, "a", 1_000_000)
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "abc"

@@ -3,8 +3,13 @@
 An upgrade, a policy or a further node can add replicas to queues with long backlogs. A disk alarm
 would block the publishers of the whole cluster, whereas such a queue is no worse off without its
 new replica than it was before. The leader therefore states the queue's size in FOLLOW, and the node
-does not answer until the copy fits. The copies together may take as much space as they leave free
-above `disk.free_limit`. The leader keeps asking, so a copy begins once there is room.
+does not answer until the copy fits: with it, the node's journal and segments may take as much space
+as they leave free above `disk.free_limit`. That depends only on the disk's contents, so neither a
+restart nor a change of leaders grants more. The leader keeps asking, so a copy begins once there is
+room.
+
+Short queues need not wait behind long ones: a copy also fits if that much for every queue would
+take at most a tenth of the free space.
 
 A replica that a queue has lost is always copied, because publishes may depend on it.
 """
@@ -18,11 +23,12 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.resources.alarms import format_megabytes
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
-from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.replication.replica import attach, missing_until_of
 from amqbroker.runtime import log
 from amqbroker.runtime.throttles import LogThrottle
 
 LOG_INTERVAL_S: Final = 60.0
+SHORT_QUEUES_DIVISOR: Final = 10
 
 
 def added_bytes(broker: Broker, queue: Queue, placement: Placement, node: str) -> int:
@@ -35,6 +41,10 @@ def added_bytes(broker: Broker, queue: Queue, placement: Placement, node: str) -
     if spec is None or 0 < spec.count <= placement.peak_in_sync:
         # The replica merely moves (cluster/leadership/rebalance.py).
         return 0
+    return _local_bytes(queue)
+
+
+def _local_bytes(queue: Queue) -> int:
     size = 0
     for line in queue.lines():
         size += int(line.ready.tail_cost() + line.unacked_bytes)
@@ -45,47 +55,55 @@ def added_bytes(broker: Broker, queue: Queue, placement: Placement, node: str) -
 
 @final
 class DiskBudget:
-    """The space that this node has granted to added replicas since it started."""
+    """Decides whether this node has room for added replicas."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        # The sizes by queue id. A copy that is still running is in both.
-        self._granted: dict[int, int] = {}
+        # The sizes of the running copies, by queue id.
         self._running: dict[int, int] = {}
-        self._granted_bytes = 0
-        self._running_bytes = 0
+        # The size of the copies that the last measurement of free space may not include.
+        self._reserved_bytes = 0
+        self._stored_bytes = 0
+        self._measurement_count = -1
         # The ids of the queues whose replicas wait for space.
         self.waiting_queues: dict[int, None] = {}
         self._throttle = LogThrottle(LOG_INTERVAL_S)
 
     def admit(self, queue: Queue, size: int) -> bool:
-        """Return whether a catch-up may begin, and reserve `size` bytes for it."""
-        if size == 0 or any(attach(line, None).indexes() for line in queue.lines()):
-            self.waiting_queues.pop(queue.id, None)
+        """Return whether a catch-up may begin, and reserve space for a replica of `size` bytes."""
+        self.waiting_queues.pop(queue.id, None)
+        if size == 0 or queue.id in self._running or _has_been_copied(queue):
             return True
-        self.forget(queue.id)
-        alarms = self._broker.alarms
+        self._refresh()
+        alarms, size = self._broker.alarms, max(size - _local_bytes(queue), 0)
+        free = int(alarms.disk_free_bytes - alarms.disk_free_limit) - self._reserved_bytes
+        missing = self._stored_bytes + self._reserved_bytes + 2 * size - free
+        is_short = size * len(self._broker.queues_by_id) * SHORT_QUEUES_DIVISOR <= free
         is_measured = alarms.disk_free_bytes > 0 or alarms.is_disk_low_or_full()
-        left = int(alarms.disk_free_bytes - alarms.disk_free_limit) - self._running_bytes - size
-        missing = self._granted_bytes + size - left
-        if is_measured and missing > 0:
+        if is_measured and missing > 0 and not is_short:
             self.waiting_queues[queue.id] = None
             self._warn(queue, missing)
             return False
-        self._granted[queue.id] = self._running[queue.id] = size
-        self._granted_bytes += size
-        self._running_bytes += size
+        self._running[queue.id] = size
+        self._reserved_bytes += size
         return True
 
-    def copied(self, queue_id: int) -> None:
-        """End a reservation, because the measured free space now accounts for the copy."""
-        self._running_bytes -= self._running.pop(queue_id, 0)
-
-    def forget(self, queue_id: int) -> None:
-        """Release the space of a replica that this node no longer has."""
-        self.copied(queue_id)
-        self._granted_bytes -= self._granted.pop(queue_id, 0)
+    def release(self, queue_id: int) -> None:
+        """End the wait or the reservation of a replica that is complete or removed."""
         self.waiting_queues.pop(queue_id, None)
+        if queue_id in self._running:
+            # Its space stays reserved until the next measurement.
+            self._refresh()
+            del self._running[queue_id]
+
+    def _refresh(self) -> None:
+        """Sum up the stored and reserved bytes, once per measurement of free space."""
+        count, journal = self._broker.alarms.disk_measurement_count, self._broker.journal
+        if count != self._measurement_count:
+            self._measurement_count = count
+            self._reserved_bytes = sum(self._running.values())
+            self._stored_bytes = sum([int(each.size) for each in journal.files_by_number.values()])
+            self._stored_bytes += sum([int(each.size) for each in journal.segments.in_use.values()])
 
     def _warn(self, queue: Queue, missing: int) -> None:
         if queue.vhost is not None and self._throttle.admit(self._broker.now):
@@ -95,3 +113,11 @@ class DiskBudget:
                 f"{format_megabytes(missing)} more of free disk space on this node. Free some "
                 "space, or consume the queue's backlog",
             )
+
+
+def _has_been_copied(queue: Queue) -> bool:
+    """Return whether the local replica has messages, other than from an interrupted copy."""
+    lines = queue.lines()
+    return not any(missing_until_of(line) for line in lines) and any(
+        attach(line, None).indexes() for line in lines
+    )

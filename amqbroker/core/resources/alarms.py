@@ -70,6 +70,7 @@ class Alarms:
         self.top_deduplication_queue = ""
         self.disk_free_bytes: i64 = 0
         self.disk_free_limit: i64 = 0
+        self.disk_measurement_count = 0
         # The bytes that were waiting to be written when free disk space was last measured.
         self.disk_pending_bytes: i64 = 0
         # The bytes written since free disk space was last measured.
@@ -149,6 +150,7 @@ class Alarms:
     def measure_disk(self, free_bytes: i64, waiting_bytes: i64 = 0) -> None:
         """Record the free disk space, less pending writes, and update the disk alarm."""
         self.disk_free_bytes = free_bytes
+        self.disk_measurement_count += 1
         self.disk_pending_bytes = waiting_bytes
         limit = self.disk_free_limit
         available_bytes = max(0, free_bytes - waiting_bytes)
