@@ -183,6 +183,9 @@ class ClusterComponents(ClusterApi):
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)
 
+    def release_of(self, node: str) -> int:
+        return self.nodes.release_of(node)
+
     def why_too_old(self, release: int, *, include_stopped: bool = False) -> str:
         return self.nodes.why_too_old(release, include_stopped=include_stopped)
 

@@ -213,6 +213,9 @@ class ExchangeUnbindOk(commands.Exchange.UnbindOk):
 class QueueDeclare(_Unchecked, commands.Queue.Declare):
     """queue.declare (class 50, method 10)."""
 
+    # Whether this broker has filled in `queue`. It is not encoded.
+    is_server_named = False
+
 
 class QueueDeclareOk(_Unchecked, commands.Queue.DeclareOk):
     """queue.declare-ok (class 50, method 11)."""

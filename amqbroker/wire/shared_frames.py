@@ -58,6 +58,6 @@ def decode_shared(payload: bytes) -> Frame:
 def _can_share(frame: Frame) -> bool:
     return (
         type(frame) in _SHARED_CLASSES
-        and getattr(frame, "queue", None) != ""
+        and getattr(frame, "queue", "none").strip("\r\n") != ""
         and not getattr(frame, "nowait", False)
     )

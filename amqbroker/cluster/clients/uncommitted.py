@@ -93,7 +93,7 @@ class UncommittedChanges:
             if channel.wait is not wait or channel.client.is_closing():
                 continue
             if self.may_be_undone and wait.frames:
-                channel.deferred_commands[:0] = _repeats(wait)
+                channel.deferred_commands[:0] = [Method(channel.number, e) for e in wait.frames]
                 wait.reply = wait.change.notifications()
                 channel.resume(wait)
             else:
@@ -118,27 +118,12 @@ class UncommittedChanges:
         return ""
 
 
-def _repeats(wait: InDoubt) -> list[Method]:
-    """Return the commands to repeat. A server-named queue that has survived is reused."""
-    channel, frames = wait.channel, wait.frames
-    repeats = [Method(channel.number, each) for each in frames]
-    for index in reversed(range(len(frames))):
-        frame = frames[index]
-        if isinstance(frame, QueueDeclare):
-            if not frame.queue and channel.last_queue in channel.vhost.queues:
-                check = QueueDeclare(0, channel.last_queue, passive=True, nowait=frame.nowait)
-                repeats[index] = Method(channel.number, check)
-            break
-    return repeats
-
-
 def will_declare(client: Client, queue: Queue) -> bool:
     """Return whether a client's declaration of a queue is unanswered, and will be repeated."""
     for channel in client.channels.values():
         wait = channel.wait
         frames = wait.frames if isinstance(wait, InDoubt) else []
-        declared = [x.queue or channel.last_queue for x in frames if isinstance(x, QueueDeclare)]
-        if queue.name in declared:
+        if any(isinstance(each, QueueDeclare) and each.queue == queue.name for each in frames):
             return True
     return False
 

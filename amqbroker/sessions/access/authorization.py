@@ -17,8 +17,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, final
 
-from pamqp.base import Frame
-
 from amqbroker.auth.decisions import Decision
 from amqbroker.auth.http_grants import HttpGrants
 from amqbroker.auth.permissions import QUEUE, READ
@@ -58,8 +56,6 @@ class Authorization(TimerTarget):
         self._suspended: list[SuspendedCommand] = []
         # The decision for which the whole connection last waited.
         self._awaited: Decision | None = None
-        # For each channel number, the last queue.declare without a name, and the generated name.
-        self._queue_names: dict[int, tuple[Frame, str]] = {}
         self._route_timer: Timer | None = None
         self._routes_expire_at = 0.0
 
@@ -116,17 +112,6 @@ class Authorization(TimerTarget):
         channel = self._client.channels.get(channel_of(command))
         deferred = [] if channel is None else channel.deferred_commands
         return bool(deferred) and deferred[0] is command
-
-    def queue_name(self, channel: Channel, declare: Frame, generated: str) -> str:
-        """Return the name for a server-named queue: `generated`, unless the command is a repeat.
-
-        A repeated command must keep its name, because the decision applies only to that name.
-        """
-        known = self._queue_names.get(int(channel.number))
-        if known is None or known[0] is not declare:
-            known = (declare, generated)
-            self._queue_names[int(channel.number)] = known
-        return known[1]
 
     def route_cached(self) -> None:
         """Ensure that a channel's new cached route does not outlive the decisions that allow it."""

@@ -1,8 +1,11 @@
 """Definition changes that were uncommitted when their controller was replaced."""
 
-import pytest
-from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
+from random import Random
 
+import pytest
+from pamqp.commands import Basic, Channel, Connection, Exchange, Queue, Tx
+
+from amqbroker.core.names import generate_name
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.session import Session
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
@@ -117,6 +120,73 @@ def test_a_repeated_declaration_leaves_one_server_named_queue(exclusive, is_lost
     replace_controller(cluster)
     name = ch.expect(Queue.DeclareOk).queue
     assert [list(broker(cluster, each).vhosts["/"].queues) for each in "abc"] == [[name]] * 3
+
+
+SERVER_NAMED = {
+    "plain": {},
+    "durable": {"durable": True},
+    "auto-delete": {"auto_delete": True},
+    "durable auto-delete": {"durable": True, "auto_delete": True},
+    "exclusive": {"exclusive": True},
+}
+
+
+@pytest.mark.parametrize("fault", ["new controller", "reset"])
+@pytest.mark.parametrize("kind", SERVER_NAMED)
+@pytest.mark.parametrize("node", "bc")
+def test_a_forwarded_declaration_keeps_its_name_when_it_is_repeated(node, kind, fault):
+    cluster = running_for_long()
+    ch = channel(cluster, node)
+    cluster.late = {("b", "a")} if fault == "new controller" and node == "c" else {("a", node)}
+    ch.send(Queue.Declare(**SERVER_NAMED[kind]))
+    cluster.run()
+    assert len(broker(cluster, "a").vhosts["/"].queues) == 1
+    assert not ch.peer.waiting()
+    if fault == "reset":
+        cluster.nodes[node].node.cluster.connection_closed("a", cluster.now)
+        cluster.late = set()
+        cluster.advance(1.0)
+    else:
+        replace_controller(cluster)
+    name = ch.expect(Queue.DeclareOk).queue
+    assert [list(broker(cluster, each).vhosts["/"].queues) for each in "abc"] == [[name]] * 3
+    ch.consume(name)
+
+
+def test_several_no_wait_declarations_keep_their_names():
+    cluster = running_for_long()
+    ch = channel(cluster, "a")
+    cluster.late = {("b", "a")}
+    for _ in range(2):
+        ch.send(Queue.Declare(nowait=True))
+    names = set(broker(cluster, "a").vhosts["/"].queues)
+    cluster.late.add(("a", "b"))
+    ch.send(DECLARATIONS["exchange"])
+    replace_controller(cluster)
+    ch.expect(Exchange.DeclareOk)
+    assert [set(broker(cluster, each).vhosts["/"].queues) for each in "abc"] == [names] * 3
+
+
+def test_an_older_controller_names_the_queue_itself():
+    cluster = MemoryCluster()
+    broker(cluster, "c").cluster.nodes.election.neighbours["a"].version = "0.11.0"
+    broker(cluster, "a").random.seed(1)
+    ch = channel(cluster, "c")
+    ch.send(Queue.Declare(durable=True, auto_delete=True))
+    declared = queue(cluster, "c", ch.expect(Queue.DeclareOk).queue)
+    assert (declared.name, declared.durable) == (generate_name("amq.gen", Random(1)), True)
+
+
+@pytest.mark.parametrize("name", ["", "\n"])
+def test_equal_declarations_get_different_names_that_no_client_may_declare(name):
+    cluster = MemoryCluster()
+    ch, frame = channel(cluster, "c"), methods.QueueDeclare(queue=name)
+    for _ in range(2):
+        ch.send(frame)
+    names = {ch.expect(Queue.DeclareOk).queue for _ in range(2)}
+    assert len(names) == 2
+    ch.send(Queue.Declare(queue=names.pop()))
+    assert ch.expect(Channel.Close).reply_code == 403
 
 
 @pytest.mark.parametrize("hangs_up", [False, True])
