@@ -72,6 +72,8 @@ class Ticker(TimerTarget):
         if components.nodes.is_ready and components.cluster.commits.applied_up_to() < 0:
             # Every deletion that this node has applied is final.
             components.new_leader.orphaned_claims.clear()
+            if not self._broker.journal.definitions_to_replicate:
+                components.repairs.deleted_queue_ids.clear()
             components.uncommitted_changes.resolve()
         components.stored_publishes.resend()
         components.lost_writes.tick()

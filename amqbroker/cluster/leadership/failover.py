@@ -268,7 +268,8 @@ class Failover:
             self._new_leader.end_orphaned_claims(queue)
         if placement is None:
             return
-        queue.role = LEADER if self.is_leader(placement) else REMOTE_LEADER
+        leads = self.is_leader(placement) and self._repairs.may_lead(queue)
+        queue.role = LEADER if leads else REMOTE_LEADER
         if has_messages:
             self.queue_recovered(queue)
             if self.is_leader(placement):
@@ -291,6 +292,7 @@ class Failover:
         if queue.placement is None:
             return
         self._queue_was_deleted = True
+        self._repairs.deleted_queue_ids.add(queue.id)
         self._queues_in_new_term.pop(queue.id, None)
         self._queue_leaders.stop_leading(queue.id)
         self._new_leader.abandon(queue.id, NO_TERM)

@@ -79,6 +79,8 @@ class Repairs:
         self._states = states
         self._damage = broker.context.damage
         self.by_queue_id: dict[int, Repair] = {}
+        # The ids of the replicated queues whose deletion may still be undone.
+        self.deleted_queue_ids: set[int] = set()
         # The number of replicas repaired since the last log line.
         self._repaired_count = 0
 
@@ -128,7 +130,13 @@ class Repairs:
         placement = queue.placement
         if placement is None:
             return
-        if from_snapshot and self._nodes.own_id in placement.sources():
+        nodes = self._nodes
+        if (placement.leader, placement.incarnation) == (nodes.own_id, nodes.election.incarnation):
+            # The queue is new, unless this node has dropped its messages for a deletion that was
+            # undone. A mirror then takes over. No election repairs a non-durable queue's leader.
+            if queue.id in self.deleted_queue_ids and queue.durable and has_other_source(queue):
+                self._save(self._doubt(queue, DAMAGED))
+        elif from_snapshot and nodes.own_id in placement.sources():
             # This node has either lost the queue, or never received its first messages.
             self._save(self._doubt(queue, DAMAGED))
         elif not self._states.has_reported():

@@ -12,7 +12,9 @@ from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from amqbroker.wire import methods
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.disk_faults import confirmed, contents, has_logged
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM, declared, in_sync
 from tests.support.messages import PERSISTENT
 
 
@@ -173,8 +175,8 @@ def test_an_older_controller_names_the_queue_itself():
     broker(cluster, "a").random.seed(1)
     ch = channel(cluster, "c")
     ch.send(Queue.Declare(durable=True, auto_delete=True))
-    declared = queue(cluster, "c", ch.expect(Queue.DeclareOk).queue)
-    assert (declared.name, declared.durable) == (generate_name("amq.gen", Random(1)), True)
+    found = queue(cluster, "c", ch.expect(Queue.DeclareOk).queue)
+    assert (found.name, found.durable) == (generate_name("amq.gen", Random(1)), True)
 
 
 @pytest.mark.parametrize("name", ["", "\n"])
@@ -333,3 +335,35 @@ def test_a_lost_deletion_of_an_exclusive_queue_is_repeated():
     assert "q" not in broker(cluster, "a").vhosts["/"].queues
     replace_controller(cluster)
     assert [list(broker(cluster, each).vhosts["/"].queues) for each in "abc"] == [[]] * 3
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+@pytest.mark.parametrize("node", "ac")
+def test_a_leader_whose_deletion_is_undone_leaves_the_queue_to_its_mirrors(node, hangs_up):
+    cluster = MemoryCluster()
+    declared(cluster, "a")
+    confirmed(cluster, "a", [0, 1])
+    ch = channel(cluster, node)
+    cluster.late = {("a", "b"), ("b", "a"), ("a", "c")}
+    ch.send(Queue.Delete(queue="q"))
+    assert "q" not in broker(cluster, "a").vhosts["/"].queues
+    if hangs_up:
+        ch.peer.drop()
+    replace_controller(cluster)
+    assert not has_logged(cluster, "a", "damaged replica")
+    if hangs_up:
+        assert (in_sync(cluster), contents(cluster, "a")) == ("abc", [0, 1])
+    else:
+        assert ch.expect(Queue.DeleteOk).message_count == 2
+    at_rest.check_nothing_is_under_way(cluster)
+
+
+def test_a_leader_that_learns_of_its_new_queue_from_a_snapshot_is_not_damaged():
+    cluster = MemoryCluster(front="a")
+    ch = channel(cluster, "c")
+    cluster.late = {("a", "c"), ("b", "a")}
+    ch.send(Queue.Declare(queue="q", durable=True, arguments=QUORUM))
+    replace_controller(cluster)
+    ch.expect(Queue.DeclareOk)
+    assert queue(cluster, "c").leader == "c"
+    assert not has_logged(cluster, "c", "damaged replica")
