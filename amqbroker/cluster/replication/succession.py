@@ -214,11 +214,13 @@ class Succession:
         ]:
             # It has not reported its progress, as in release 0.11, but was sent every message.
             return preferred if preferred in current else current[0]
-        ranks = [
-            (state.progress()[:2], -state.condition, state.progress(), node == preferred, node)
-            for node, state in states.items()
-        ]
-        return max(ranks)[-1] if ranks else ""
+
+        def rank(node: str) -> tuple[tuple[int, int], int, bool, tuple[int, int], bool]:
+            # The messages received count first, and the settlements last.
+            progress, condition = states[node].progress(), states[node].condition
+            return progress[:2], -condition, node in sources, progress[2:], node == preferred
+
+        return max(sorted(states), key=rank) if states else ""
 
     def _may_have_newer_backup(
         self, placement: Placement, sources: list[str], reports: dict[str, ReplicaState]
