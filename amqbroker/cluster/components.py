@@ -15,6 +15,7 @@ from amqbroker.cluster.clients.commit_requests import CommitChecks
 from amqbroker.cluster.clients.definition_waits import confirmable_up_to
 from amqbroker.cluster.clients.fates import ClientFates
 from amqbroker.cluster.clients.forwarding import Forwarding
+from amqbroker.cluster.clients.handed_publishes import HandedPublishes
 from amqbroker.cluster.clients.session_messages import RemoteSessions
 from amqbroker.cluster.clients.stored_publishes import StoredPublishes
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
@@ -96,6 +97,7 @@ class ClusterComponents(ClusterApi):
         self.forwarding = Forwarding(broker, nodes, led, self.publish_numbers, self.sessions)
         led.replica_count_listener = self.forwarding
         self.stored_publishes = StoredPublishes(broker, nodes, self.forwarding)
+        self.handed_publishes = HandedPublishes(broker, nodes, self.forwarding, self.statuses)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
@@ -124,7 +126,9 @@ class ClusterComponents(ClusterApi):
             broker, nodes, led, self.placements, self.node_loads, self.failover, sessions.in_transit
         )
         self.rebalancer = Rebalancer(broker, nodes, self.placements, self.handovers)
-        self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)
+        self.departure = Departure(
+            broker, nodes, self.forwarding, self.handed_publishes, self.claims, self.handovers
+        )
         self.queue_changes = QueueChanges(
             broker,
             cluster.commits.log,
@@ -198,6 +202,9 @@ class ClusterComponents(ClusterApi):
     def awaits_leader(self, queue: Queue) -> bool:
         return self.forwarding.awaits_leader(queue)
 
+    def is_overdue(self, queue: Queue) -> bool:
+        return self.forwarding.deadlines.is_overdue(queue)
+
     def declare_dead(self, node: str) -> None:
         """Have all nodes stop waiting for a removed node."""
         self.nodes.declare_dead(node)
@@ -264,7 +271,6 @@ class ClusterComponents(ClusterApi):
     # Queues.
 
     def can_have_leader(self, queue: Queue) -> bool:
-        """Return whether some member has all of the queue's messages."""
         return self.forwarding.can_have_leader(queue)
 
     def flush_changes(self) -> None:

@@ -60,6 +60,9 @@ class Ticker(TimerTarget):
             components.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             components.position_advanced = True
+        if self._broker.channels_with_pending_confirms:
+            # The position of a nack may have passed without a write or an acknowledgement.
+            components.position_advanced = True
         self._tend_absences(now)
         components.slow_nodes.tick(now)
         components.mirrored_queues.tick()

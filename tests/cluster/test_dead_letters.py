@@ -1,4 +1,4 @@
-"""Dead letters wait in their source queue while the target is below `min-in-sync`."""
+"""Dead letters stay in their source queue while that is safer than the target."""
 
 import pytest
 from pamqp.commands import Basic
@@ -25,10 +25,8 @@ def start_b_and_c(cluster):
     cluster.advance(10.0)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
-def test_dead_letters_wait_for_a_queue_below_min_in_sync(overflow):
-    cluster = MemoryCluster()
+def with_two_dead_letters(cluster, overflow, stop):
+    """Reject two confirmed messages after `stop` has left their target with one replica."""
     arguments = {"x-overflow": overflow, "x-dead-letter-exchange": "amq.fanout"}
     channel(cluster, "a").declare_queue("dead", durable=True, arguments=arguments)
     replicate(cluster, "dead")
@@ -36,13 +34,71 @@ def test_dead_letters_wait_for_a_queue_below_min_in_sync(overflow):
     for body in (b"1", b"2"):
         ch.publish(body, key="q", properties=PERSISTENT)
     tags = [ch.must_get("q").tag for _ in range(2)]
-    stop_b_and_c(cluster)
+    stop(cluster)
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
-    assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([], 2)
+    return ch
+
+
+def letters(cluster, ch):
+    return ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
+def test_dead_letters_wait_for_a_queue_below_min_in_sync(overflow):
+    def require_all_nodes(cluster):
+        set_policy(broker(cluster, "a"), "/", "all", "^dead$", {**on("acd"), "min-in-sync": 3})
+        set_policy(broker(cluster, "a"), "/", "source", "^q$", on("abc"))
+        cluster.advance(3.0)
+        cluster.nodes["d"].stop()
+        cluster.advance(5.0)
+
+    cluster = MemoryCluster("abcd", "d")
+    ch = with_two_dead_letters(cluster, overflow, require_all_nodes)
+    assert letters(cluster, ch) == ([], 2)
+    cluster.nodes["d"].start()
+    cluster.advance(10.0)
+    assert letters(cluster, ch) == ([b"1", b"2"], 0)
+
+
+def on(names):
+    return {"ha-mode": "nodes", "ha-params": [f"node-{name}" for name in names]}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
+def test_the_last_node_routes_dead_letters_and_retains_those_that_other_disks_have(overflow):
+    cluster = MemoryCluster()
+    ch = with_two_dead_letters(cluster, overflow, stop_b_and_c)
+    ch.publish(b"3", key="q", properties=PERSISTENT)
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    assert letters(cluster, ch) == ([b"1", b"2", b"3"], 2)
     start_b_and_c(cluster)
-    assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([b"1", b"2"], 0)
+    assert letters(cluster, ch) == ([], 0)
+    assert ch.get("q") is None
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("change", ["purge", "delete the target", "delete the source", "restart"])
+def test_a_retained_dead_letter_ends_with_its_queues_and_is_repeated_after_a_restart(change):
+    cluster = MemoryCluster()
+    ch = with_two_dead_letters(cluster, "drop-head", stop_b_and_c)
+    if change == "purge":
+        ch.purge("q")
+    elif change == "restart":
+        cluster.stop_cleanly("a")
+        cluster.nodes["a"].start()
+    else:
+        ch.delete_queue("dead" if "target" in change else "q")
+    start_b_and_c(cluster)
+    ch, bodies = channel(cluster, "a"), [b"1", b"2"]
+    assert not broker(cluster, "a").dead_letters.entries()
+    if "source" not in change:
+        assert ch.get("q") is None
+    if "target" not in change:
+        assert ch.get_bodies("dead") == bodies * (2 if change == "restart" else 1)
 
 
 def replicate(cluster, name):
@@ -52,7 +108,7 @@ def replicate(cluster, name):
 
 
 @pytest.mark.long
-def test_an_at_most_once_dead_letter_is_stored_below_min_in_sync_while_others_wait():
+def test_an_at_most_once_dead_letter_is_stored_below_min_in_sync_and_never_retained():
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     declared(cluster, "a", "hasty", **TO_DEAD, **{"x-dead-letter-strategy": "at-most-once"})
@@ -64,8 +120,9 @@ def test_an_at_most_once_dead_letter_is_stored_below_min_in_sync_while_others_wa
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
+    assert queue(cluster, "a", "hasty").blocked_dead_letters() == 0
     start_b_and_c(cluster)
-    assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"hasty", b"q"], [])
+    assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q", b"hasty"], [])
 
 
 def test_dead_letters_wait_for_a_leaderless_queue_with_reject_publish_dlx():

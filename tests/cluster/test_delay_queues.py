@@ -45,7 +45,7 @@ def test_delayed_messages_survive_the_failure_of_two_nodes_of_three(cluster):
 
 
 @pytest.mark.long
-def test_a_due_message_waits_until_its_target_has_enough_replicas(cluster):
+def test_the_last_node_delivers_a_due_message_once(cluster):
     declared(cluster, "a")
     ch = channel(cluster, "c")
     arguments = {"x-delayed-type": "direct"}
@@ -57,10 +57,11 @@ def test_a_due_message_waits_until_its_target_has_enough_replicas(cluster):
     cluster.nodes["b"].stop()
     cluster.nodes["a"].stop()
     cluster.advance(10.0)
-    assert ch.get("q") is None
+    assert ch.get_bodies("q") == [b"1"]
     cluster.nodes["a"].start()
     cluster.advance(4.0)
-    assert ch.get_bodies("q") == [b"1"]
+    assert ch.get("q") is None
+    assert not cluster.front.node.broker.dead_letters.entries()
 
 
 def test_delay_queues_are_deleted_with_their_exchange(cluster):

@@ -264,7 +264,11 @@ class ParkedPublishes(PublishGate):
             if cluster.is_member(queue.leader) and (is_heavy or queue.role != REMOTE_LEADER):
                 return True
             size += spill.memory_bytes
-        if size < bytes_max or is_unavailable(cluster, queue):
+        if size < bytes_max:
+            return False
+        if is_unavailable(cluster, queue) and not any(
+            map(cluster.is_member, cluster.holders(queue))
+        ):
             return False
         can_spill = queue.placement is None and not cluster.is_member(queue.leader)
         return not can_spill or spill.memory_bytes >= SPILL_BYTES_MAX
@@ -321,6 +325,9 @@ class ParkedPublishes(PublishGate):
         if queue.deleted:
             return not self._has_new_deletions and _key_of(queue) not in self._orphans
         return self._parked_bytes(queue) < RELEASED_BYTES_MAX
+
+    def can_release(self) -> bool:
+        return not self._broker.context.is_cut_off and any(map(self._has_room, self._spill.cursors))
 
     def release(self, budget: Budget) -> bool:
         """Release some spilled publishes, and return whether there were any."""

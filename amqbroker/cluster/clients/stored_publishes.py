@@ -68,7 +68,7 @@ class StoredPublishes:
             name = f"{RECORD_PREFIX}{number}"
             unpacker = Unpacker(broker.journal.state.get(WHOLE_NODE, name))
             queue = broker.queues_by_id.get(unpacker.number())
-            if queue is not None and not self._forwarding.can_have_leader(queue):
+            if queue is not None and not self._forwarding.has_holder(queue):
                 remaining.append(number)
                 continue
             while queue is not None and unpacker.has_more():

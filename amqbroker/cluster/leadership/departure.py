@@ -1,6 +1,7 @@
 """The last steps of a node that stops cleanly, which leave nothing in flight to or from its peers.
 
-    CLOSING    the node finishes its commits and dead letters, and closes its clients
+    CLOSING    the node finishes its commits and dead letters, and closes its clients. It hands on
+               the publishes that it keeps for silent nodes (clients/handed_publishes.py)
     QUIET      peers have stored those changes. The node resigns from the queues that it could
                not hand over, so that their next leaders inherit their state (handover_state.py)
     FLUSHED    its peers have that state, and the acknowledgements of their publishes
@@ -18,11 +19,12 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.clients.forwarding import Forwarding
+from amqbroker.cluster.clients.handed_publishes import HandedPublishes
 from amqbroker.cluster.leadership.claims import Claims
 from amqbroker.cluster.leadership.handover import Handovers
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import DEAD_LETTERING
@@ -56,16 +58,20 @@ class Departure:
         broker: Broker,
         nodes: Nodes,
         forwarding: Forwarding,
+        handed_publishes: HandedPublishes,
         claims: Claims,
         handovers: Handovers,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
         self._forwarding = forwarding
+        self._handed_publishes = handed_publishes
         self._claims = claims
         self._handovers = handovers
         self._stage = RUNNING
         self._peer_stages: dict[str, int] = {}
+        # The peers that have stopped without any kept publishes.
+        self._emptied_peers: dict[str, None] = {}
         # The two steps of `_flush`, or 0 before each: the journal position that must become
         # durable, and the position of the request that all peers must then acknowledge.
         self._flush_position: i64 = 0
@@ -93,9 +99,19 @@ class Departure:
 
     def on_stopping(self, node: str, unpacker: Unpacker) -> None:
         self._peer_stages[node] = int(unpacker.number())
+        if self._peer_stages[node] == FLUSHED and unpacker.has_more() and unpacker.number():
+            self._emptied_peers[node] = None
         self._update_stopping()
 
+    def on_kept_query(self, node: str, _unpacker: Unpacker) -> None:
+        if self._nodes.is_member(node) and not self._forwarding.has_kept(node):
+            packer = Packer()
+            for each in self._emptied_peers:
+                packer.text(each)
+            self._nodes.send(node, protocol.NOTHING_KEPT, packer.take())
+
     def connection_established(self, node: str) -> None:
+        self._emptied_peers.pop(node, None)
         self._peer_stages.pop(node, None)
         self._update_stopping()
         self._request_position = 0
@@ -117,6 +133,9 @@ class Departure:
 
     def advance(self) -> bool:
         """Advance once the clients are closed, and return whether the node may stop."""
+        staying = [node for node in self._nodes.connections if node not in self._peer_stages]
+        if not self._handed_publishes.advance(staying):
+            return False
         if self._stage == CLOSING and self._forwarding.is_releasing():
             self._request_position = 0
             return False
@@ -142,8 +161,9 @@ class Departure:
         self._stage = stage
         self._update_stopping()
         self._flush_position = self._request_position = 0
+        is_empty = not any(map(self._forwarding.has_kept, self._nodes.election.neighbours))
         for connection in self._nodes.connections.values():
-            connection.send(protocol.STOPPING, pack_integers(stage))
+            connection.send(protocol.STOPPING, pack_integers(stage, i64(is_empty)))
 
     def _update_stopping(self) -> None:
         """List the nodes that must not become leaders.

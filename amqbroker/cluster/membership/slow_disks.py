@@ -113,8 +113,12 @@ class SlowDisks:
 
     def tick(self, now: float) -> None:
         """Time the local disk, and tell all peers if its speed has changed."""
-        for peer in self._nodes.connections.values():
-            if now - peer.last_received_at > SILENCE_S and self._nodes.is_member(peer.id):
+        nodes = self._nodes
+        for node in nodes.members():
+            peer = nodes.connections.get(node)
+            # Without ZooKeeper, a member can stay disconnected for any length of time.
+            is_lost = nodes.is_ready and not nodes.is_up(node)
+            if is_lost or (peer is not None and now - peer.last_received_at > SILENCE_S):
                 self._silence_at = now
         self.timer.tick(now)
         if self.timer.speed != self._speeds.get(self._nodes.own_id, FAST):

@@ -148,6 +148,7 @@ class ClusterCommands:
             "waiting": self._cluster.disk_versions.describe_wait(),
             "warnings": self._reachability.credential_warnings()
             + self._absence_warnings()
+            + self._leaderless_warnings()
             + self._components.placements.zones.warnings()
             + ([survey.split] if survey.split else []),
         }
@@ -162,6 +163,16 @@ class ClusterCommands:
             "member: check the firewall and the MTU between them"
             for one, other in sorted(sorted(map(components.name_of, each)) for each in pairs)
         ]
+
+    def _leaderless_warnings(self) -> list[str]:
+        """Name the durable queues that have no leader, and the nodes that they wait for."""
+        components, nodes = self._components, self._components.nodes
+        by_nodes: dict[tuple[str, ...], list[Queue]] = {}
+        for queue in self._runner.node.broker.queues_by_id.values() if nodes.is_ready else []:
+            if queue.durable and not components.can_have_leader(queue):
+                absent = [nodes.name_of(e) for e in nodes.holders(queue) if not nodes.is_up(e)]
+                by_nodes.setdefault(tuple(sorted(absent)), []).append(queue)
+        return [_describe_leaderless(queues, list(names)) for names, queues in by_nodes.items()]
 
     def _is_coordinator_available(self) -> bool:
         return self._coordination.is_available() and not self._cluster.election.is_stuck
@@ -480,6 +491,19 @@ class ClusterCommands:
         nodes, states = self._components.nodes, self._components.replica_states
         running = [nodes.own_id, *nodes.connections]
         return all(nodes.is_member(node) and states.has_reported(node) for node in running)
+
+
+def _describe_leaderless(queues: list[Queue], absent: list[str]) -> str:
+    subject = "1 queue has" if len(queues) == 1 else f"{len(queues)} queues have"
+    text = f"{subject} no leader, and cannot be used: {format_queue_names(queues)}"
+    if not absent:
+        return f"{text}. The controller's log has the reason"
+    text += ". Start or reconnect node " + " or ".join([f"'{name}'" for name in absent])
+    if any(each.placement is not None and len(each.placement.replicas) > 1 for each in queues):
+        text += (
+            ". If no such node can return, start all others and run `amqbroker ctl let_lead NODE`"
+        )
+    return text
 
 
 def _replica_nodes(queues: list[Queue]) -> set[str]:

@@ -10,7 +10,11 @@ Dead letters wait for a slow disk whenever publishers would (`must_wait_for_disk
 rules stop discarding messages that would need dead-lettering, and their queues wait in
 `DeadLetterInbox`. If the backlog still grows, because consumers reject messages or new messages
 displace old ones, publishers are paused. Dead letters from a replicated queue also wait for its
-mirrors (barrier.py). A target below `min-in-sync` is treated as full.
+mirrors (barrier.py).
+
+A target below `min-in-sync` is treated as full, unless the source has no more replicas in sync, as
+on the last running node. The target then gets the dead letter. If other disks have the original,
+that is *retained* in its source until the target has enough replicas, so one disk cannot lose it.
 
 A persistent message leaves its source queue only once its targets have it on disk. Until then, and
 while a full target rejects it (overflow `reject-publish`), it belongs to the source queue without
@@ -95,6 +99,7 @@ RETRY_INTERVAL_S: Final = 1.0
 CAPACITY_REQUEST_MAX: Final = 256
 # The value of `PendingDeadLetter.position` once the entry has left its source queue.
 REMOVED: Final = -1
+NO_TERM: Final = -1
 # The delay between a change of the waiting dead letters and the saving of their checkpoint.
 CHECKPOINT_DELAY_S: Final = 0.25
 # The maximum number of a queue's unroutable dead letters that a periodic checkpoint lists.
@@ -179,10 +184,19 @@ class OutgoingLetter:
     """One copy of a dead letter, addressed to the queue `target`.
 
     If the queue rejects the copy, the copy is retried if `may_wait` is set and dropped otherwise.
-    `may_be_duplicate` is set if the queue may have received the copy before.
+    `may_be_duplicate` is set if the queue may have received the copy before. `stored_term` is the
+    term in which the queue accepted a copy whose original is retained.
     """
 
-    __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "sequence", "target")
+    __slots__ = (
+        "may_be_duplicate",
+        "may_wait",
+        "message",
+        "pending",
+        "sequence",
+        "stored_term",
+        "target",
+    )
 
     def __init__(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -192,6 +206,7 @@ class OutgoingLetter:
         self.target = target
         self.may_wait = may_wait
         self.may_be_duplicate = False
+        self.stored_term: i64 = NO_TERM
         self.sequence: i64 = 0  # The order in which copies were blocked.
 
     def must_arrive(self) -> bool:
@@ -245,6 +260,8 @@ class DeadLettering(TimerTarget):
         self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
         # Likewise, those that the target would refuse even if it were empty.
         self._oversized_letters: dict[int, list[OutgoingLetter]] = {}
+        # Likewise, those that the target has, but on too few replicas.
+        self._retained_letters: dict[int, list[OutgoingLetter]] = {}
         self._last_sequence: i64 = 0
         self._is_stopping = False
         self._timer_is_set = False
@@ -528,7 +545,7 @@ class DeadLettering(TimerTarget):
     def _take_blocked(self, queue: Queue) -> list[OutgoingLetter]:
         """Remove and return the blocked dead letters whose source is `queue`."""
         taken: list[OutgoingLetter] = []
-        for by_target in (self.blocked_letters, self._oversized_letters):
+        for by_target in (self.blocked_letters, self._oversized_letters, self._retained_letters):
             for target_id, letters in list(by_target.items()):
                 taken.extend(_take_letters(letters, queue))
                 if not letters:
@@ -541,6 +558,7 @@ class DeadLettering(TimerTarget):
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked_letters = {}
         self._oversized_letters = {}
+        self._retained_letters = {}
         self._overflowed_letters = []
         self._fan_out = None
         self._unsynced_entries = []
@@ -636,7 +654,7 @@ class DeadLettering(TimerTarget):
             self._request_checkpoint(pending.queue)
             return
         for target in pending.served:
-            if _has_lasting_id(target):
+            if _has_lasting_id(target) and target not in awaited:
                 checkpoint.add(COPIED, entry, target.id)
             else:
                 entry.line.doubt(entry.index)
@@ -796,7 +814,7 @@ class DeadLettering(TimerTarget):
         letter = OutgoingLetter(pending, message, target, may_wait)
         under_replicated = self._is_under_replicated(target)
         needs_grant = self._needs_grant(target)
-        if under_replicated and letter.may_wait:
+        if under_replicated and self._awaits_replicas(letter):
             pending.copies_pending += 1
             self._warn_and_block(letter)
             return 0
@@ -805,7 +823,8 @@ class DeadLettering(TimerTarget):
             self.should_retry = self.should_retry or target.id not in self.blocked_letters
             self._block(letter)
             return 0
-        if under_replicated or needs_grant or target.id not in self.blocked_letters:
+        may_overtake = needs_grant or (under_replicated and not may_wait)
+        if may_overtake or target.id not in self.blocked_letters:
             if self._refuses(letter):
                 # Delivering or expiring messages may free up capacity.
                 target.catch_up()
@@ -842,6 +861,13 @@ class DeadLettering(TimerTarget):
         if cluster is None or target.placement is None:
             return False
         return not cluster.accepts_publishes(target) and cluster.can_have_leader(target)
+
+    def _awaits_replicas(self, letter: OutgoingLetter) -> bool:
+        """Return whether a letter must not be sent to its under-replicated target yet."""
+        cluster = self._broker.cluster
+        assert cluster is not None
+        is_safer = len(cluster.holders(letter.pending.queue)) > len(cluster.holders(letter.target))
+        return letter.may_wait and (is_safer or cluster.awaits_catch_up(letter.target))
 
     def _refuses(self, letter: OutgoingLetter) -> bool:
         """Return whether the target is full or no cluster member can lead it."""
@@ -887,6 +913,8 @@ class DeadLettering(TimerTarget):
             pending.drop_reason = reasons.DEAD_LETTER_REFUSED
         else:
             pending.served.append(target)
+            if self._is_under_replicated(target):
+                self.on_under_replicated(message, target)
         if may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
         return position
@@ -943,19 +971,38 @@ class DeadLettering(TimerTarget):
         return letter is not None and not letter.may_wait
 
     def on_rejected(self, message: Message, target: Queue) -> None:
-        """Hold a dead letter for a retry. Its target has rejected it, or lost a needed replica."""
+        """Hold a dead letter for a retry, because its target has rejected it."""
         letter = self._sent_letters.pop((id(message), int(target.id)), None)
         if letter is None:
             return
         if target in letter.pending.served:
             letter.pending.served.remove(target)
-        if letter.may_wait:
+        if letter.stored_term != NO_TERM:
+            letter.stored_term = NO_TERM
+        elif letter.may_wait:
             letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
             letter.pending.entry.line.doubt(letter.pending.entry.index)
             self._warn_and_block(letter)
         else:
             letter.pending.drop_reason = reasons.DEAD_LETTER_REFUSED
+
+    def on_under_replicated(self, message: Message, target: Queue) -> None:
+        """Retain a dead letter's original if it is safer than the copy that the target has."""
+        letter = self._sent_letters.get((id(message), int(target.id)))
+        if letter is None or not letter.may_wait or letter.stored_term != NO_TERM:
+            return
+        pending, replicator = letter.pending, letter.pending.queue.replicator
+        if (
+            target.placement is None
+            or replicator is None
+            or replicator.has_only_copy(pending.entry)
+        ):
+            return
+        pending.copies_pending += 1
+        pending.entry.line.doubt(pending.entry.index)
+        letter.may_be_duplicate, letter.stored_term = True, target.placement.term
+        self._block(letter)
 
     # Rejected dead letters.
 
@@ -987,7 +1034,10 @@ class DeadLettering(TimerTarget):
         self._add_blocked(letter)
 
     def _add_blocked(self, letter: OutgoingLetter) -> None:
-        if letter.is_oversized():
+        if letter.stored_term != NO_TERM:
+            self._retained_letters.setdefault(letter.target.id, []).append(letter)
+            self._set_timer()
+        elif letter.is_oversized():
             self._warnings.too_large(letter.pending.queue, letter.target, len(letter.message.body))
             self._oversized_letters.setdefault(letter.target.id, []).append(letter)
         else:
@@ -1002,17 +1052,18 @@ class DeadLettering(TimerTarget):
             self.should_retry = True
 
     def _all_blocked(self) -> list[OutgoingLetter]:
-        lists = [*self.blocked_letters.values(), *self._oversized_letters.values()]
-        return [letter for letters in lists for letter in letters]
+        kinds = (self.blocked_letters, self._oversized_letters, self._retained_letters)
+        return [letter for kind in kinds for letters in kind.values() for letter in letters]
 
     def _set_timer(self) -> None:
-        if self.blocked_letters and not self._timer_is_set:
+        if (self.blocked_letters or self._retained_letters) and not self._timer_is_set:
             self._timer_is_set = True
             self._broker.timers.set(self._broker.now + RETRY_INTERVAL_S, self, RETRY_TIMER)
 
     def _retry_blocked(self, budget: Budget) -> None:
         """Retry blocked dead letters in order."""
         self.should_retry = False
+        self._release_retained(budget)
         for target_id, letters in list(self.blocked_letters.items()):
             target = letters[0].target
             under_replicated = self._is_under_replicated(target)
@@ -1022,7 +1073,7 @@ class DeadLettering(TimerTarget):
                 if letter.pending.queue.is_draining_dead_letters():
                     break
                 if not target.deleted and (
-                    (under_replicated and letter.may_wait) or self._refuses(letter)
+                    (under_replicated and self._awaits_replicas(letter)) or self._refuses(letter)
                 ):
                     break
                 if budget.is_spent() or done == allowed or self.must_wait_for_disk():
@@ -1039,6 +1090,29 @@ class DeadLettering(TimerTarget):
             if not letters:
                 del self.blocked_letters[target_id]
         self._set_timer()
+
+    def _release_retained(self, budget: Budget) -> None:
+        """Settle the originals whose targets have enough replicas again. A new leader may lack the
+        copy, and gets another.
+        """
+        cluster = self._broker.cluster
+        for target_id, letters in list(self._retained_letters.items()):
+            target, done = letters[0].target, 0
+            if not (target.deleted or cluster is None or cluster.accepts_publishes(target)):
+                continue
+            while done < len(letters) and budget.take_one():
+                letter, done = letters[done], done + 1
+                if target.placement is not None and letter.stored_term == target.placement.term:
+                    self._unblock(letter)
+                    self._copy_arrived(letter.pending, 0)
+                else:
+                    letter.stored_term = NO_TERM
+                    self._add_blocked(letter)
+            del letters[:done]
+            if letters:
+                self.should_retry = True
+            else:
+                del self._retained_letters[target_id]
 
     def _granted_count(self, target: Queue, letters: list[OutgoingLetter]) -> int:
         """Return how many of these dead letters the target's leader has granted capacity for."""

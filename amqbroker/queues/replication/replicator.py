@@ -32,6 +32,10 @@ class Replicator:
         """
         raise NotImplementedError
 
+    def has_only_copy(self, entry: QueueEntry) -> bool:
+        """Return whether no other replica, running or not, could take over with this message."""
+        raise NotImplementedError
+
     def waits_for_mirrors(self) -> bool:
         """Return False if replication is asynchronous."""
         raise NotImplementedError

@@ -130,16 +130,6 @@ def test_small_replies_have_a_reserve_of_their_own(cluster):
     assert buffered < buffered_bytes(cluster) < buffered + LARGE
 
 
-def test_a_stop_logs_the_publishes_that_it_discards(cluster):
-    subscribe(cluster, exclusive=True)
-    pause(cluster)
-    flood(confirming(cluster), 2)
-    context = broker(cluster, "c").context
-    cluster.stop_cleanly("c")
-    lines = cluster.nodes["c"].log_lines + [each.text for each in context.log_lines]
-    assert any("discarding 2 publishes for node 'node-b'" in each for each in lines)
-
-
 def test_a_broadcast_counts_once(cluster):
     subscribers = [subscribe(cluster, name=f"q{n}", exclusive=True) for n in range(2 * FULL)]
     publisher = confirming(cluster)

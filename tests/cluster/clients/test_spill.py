@@ -20,7 +20,6 @@ from tests.cluster.clients.floods import (
 )
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
 from tests.support.cluster.access import broker, channel
-from tests.support.cluster.disk_faults import has_logged
 from tests.support.interpreted import needs_interpreted
 
 COUNT = 2 * EXHAUSTED
@@ -190,17 +189,13 @@ def test_a_hash_exchange_passes_on_a_dead_nodes_share_before_later_messages(clus
 
 
 @pytest.mark.parametrize("is_back", [True, False])
-def test_a_stop_sends_the_spill_to_a_node_that_is_back_or_logs_its_loss(cluster, is_back):
+def test_a_stop_sends_the_spill_to_its_node_or_to_another(cluster, is_back):
     worker = subscribe(cluster, durable=True)
     pause(cluster)
     bodies = flood(channel(cluster, "c"), COUNT)
     if is_back:
         with catching_up(cluster):
             assert seen(worker) == bodies[:FULL]
-    node = cluster.nodes["c"]
-    context = node.node.broker.context
     cluster.stop_cleanly("c")
-    node.log_lines += [each.text for each in context.log_lines]
-    assert has_logged(cluster, "c", f"discarding more than {FULL} publishes") != is_back
     wake(cluster)
-    assert seen(worker) == bodies * is_back
+    assert seen(worker) == bodies

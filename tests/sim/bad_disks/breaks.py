@@ -1,11 +1,12 @@
 """Deliberate violations of the rules that protect against a bad disk (see ../breaks.py)."""
 
-from amqbroker.cluster.clients import forwarding, outgoing
+from amqbroker.cluster.clients import forwarding
 from amqbroker.cluster.definitions import disk_versions, log
 from amqbroker.cluster.membership import election, register, witnesses
 from amqbroker.cluster.replication import catch_up, mirror, planner, repair, succession
 from amqbroker.cluster.replication.replica_states import UNVERIFIED
 from amqbroker.cluster.transport.messages import follow
+from amqbroker.core.dead_letters import router
 from amqbroker.queues.paging import damage, page_in
 from amqbroker.queues.streams import stream
 from amqbroker.store.journal import journal
@@ -111,15 +112,7 @@ def _keep_damaged_definitions(patch):
 
 def _dead_letter_on_one_disk(patch):
     """A dead letter is removed from its source queue while its target has too few replicas."""
-    set_too_few = outgoing.PublishBuffer.set_too_few_replicas
-
-    def accept_dead_letters(self, queue_id, has_few):
-        refused = set_too_few(self, queue_id, has_few)
-        for publish in refused:
-            publish.is_refused = publish.publisher is not None
-        return [publish for publish in refused if publish.is_refused]
-
-    patch(outgoing.PublishBuffer, "set_too_few_replicas", accept_dead_letters)
+    patch(router.DeadLettering, "on_under_replicated", lambda *_: None)
 
 
 # Each break, with the run that detects it.

@@ -250,9 +250,8 @@ def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
     """
     cluster = MemoryCluster()
     declared(cluster, "a")
-    ch = channel(cluster, "a")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
-    ch.declare_queue("source", durable=True, arguments=arguments)
+    ch = declared(cluster, "a", "source", **arguments)
     confirmed(cluster, "a", [0], "source")
     tag = ch.must_get("source").tag
     cluster.hung = {"b", "c"}

@@ -1,0 +1,85 @@
+"""Applies the absence timeout to the requests that no removal of a node would answer.
+
+A queue is *stalled* if some member has its messages, but this node has reached no leader for a
+while: ZooKeeper is down during a partition, or the restarted replicas wait for a witness
+(replication/succession.py). Its clients are treated as if its nodes were silent. They wait until
+the queue is *overdue*, and are refused from then on.
+
+A publish can also be overdue at a working leader, whose mirrors have gone while it was in flight.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final, final
+
+from amqbroker.cluster.clients.outgoing import OVERDUE_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.core.broker import Broker
+from amqbroker.queues.queue import Queue
+
+# The interval at which the age of publishes is measured.
+CHECK_INTERVAL_S: Final = 0.5
+
+
+@final
+class Deadlines:
+    """All times are on the clock that leaves out this node's own pauses."""
+
+    def __init__(self, broker: Broker, nodes: Nodes) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        # Each peer's incarnation, or 0 if it is unreachable, and the time since which that is so.
+        self._peers: dict[str, tuple[int, float]] = {}
+        self._ready_since = self._checked_at = self._now()
+        # The time and the number of the latest publish at each recent check.
+        self._checks: deque[tuple[float, int]] = deque()
+        # The publishes up to this number have waited for the whole timeout.
+        self.overdue_number = 0
+
+    def tick(self, last_number: int) -> bool:
+        """Note the time, and return whether the waiting publishes are due for a check."""
+        nodes, now, checks = self._nodes, self._now(), self._checks
+        if not nodes.is_ready:
+            self._ready_since = now
+        for node in nodes.election.neighbours:
+            incarnation = nodes.incarnation_of(node)
+            if node not in self._peers or self._peers[node][0] != incarnation:
+                self._peers[node] = (incarnation, now)
+        if now - self._checked_at < CHECK_INTERVAL_S:
+            return False
+        self._checked_at = now
+        if self._broker.alarms.reason():
+            # The publishers have been told to wait, and a full disk stores nothing.
+            checks.clear()
+        checks.append((now, last_number))
+        while now - checks[0][0] >= self._timeout_s():
+            self.overdue_number = checks.popleft()[1]
+        return True
+
+    def is_stalled(self, queue: Queue) -> bool:
+        return self._outage_s(queue) >= OVERDUE_S
+
+    def is_overdue(self, queue: Queue) -> bool:
+        return self._outage_s(queue) >= self._timeout_s()
+
+    def _outage_s(self, queue: Queue) -> float:
+        """Return for how long a queue has had no reachable leader, and none of its nodes has come
+        or gone.
+        """
+        nodes, since = self._nodes, self._ready_since
+        if nodes.has_running_leader(queue):
+            return 0.0
+        for node in nodes.holders(queue):
+            incarnation, changed_at = self._peers.get(node, (0, since))
+            if node != nodes.own_id and incarnation != nodes.incarnation_of(node):
+                return 0.0
+            since = max(since, changed_at)
+        return self._now() - since
+
+    def _timeout_s(self) -> float:
+        return self._nodes.election.cut_off_timeout_s() + FAILURE_TIMEOUT_S
+
+    def _now(self) -> float:
+        return self._nodes.election.running_time(self._broker.now)
