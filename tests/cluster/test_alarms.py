@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Connection, Tx
 
+from amqbroker.queues.paging.memory import SPILL_WRITES_MAX
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.peer import Peer
 
@@ -134,3 +135,25 @@ def test_a_failed_journal_is_not_logged_as_low_disk_space():
     assert "publishers are blocked because the journal has failed" in own
     assert "publishers are blocked because writes fail on node node-b: see its log" in other
     assert not [line for line in own + other if "low on disk" in line]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bytes_max", [2_000_000, 50_000_000])
+def test_one_measurement_pages_out_all_the_mirrors_that_sustain_a_memory_alarm(bytes_max):
+    cluster = MemoryCluster()
+    ch = channel(cluster, "a")
+    for number in range(3 * SPILL_WRITES_MAX):
+        ch.declare_queue(f"q{number}", durable=True, arguments={"x-queue-type": "quorum"})
+        ch.publish(bytes(12_000), key=f"q{number}", properties=PERSISTENT)
+    cluster.advance(0.5)
+    node = cluster.nodes["b"].node
+    memory, watermark = node.broker.memory, 100_000_000
+    node.limit_memory(watermark, bytes_max)
+    node.memory_measured(watermark + memory.bytes - 1000, cluster.now)
+    assert node.broker.alarms.memory_is_low
+    cluster.advance(0.1)
+    assert memory.bytes == 0
+    cluster.nodes["a"].stop()
+    cluster.nodes["c"].stop()
+    cluster.advance(8.0)
+    assert channel(cluster, "b").get_bodies("q95") == [bytes(12_000)]

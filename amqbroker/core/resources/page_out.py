@@ -37,6 +37,8 @@ BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 EVICTION_FACTOR: Final = 2
 # A search for messages to page out stops once it has found this many batches of them.
 SEARCH_FACTOR: Final = 6
+# A smaller segment is not worth its own file and bookkeeping, even to end a memory alarm.
+ALARM_SEGMENT_BYTES_MIN: Final = 4096
 UNLIMITED: Final = 1 << 60
 
 
@@ -70,7 +72,9 @@ def _end_round(broker: Broker, excess: i64, can_write: bool) -> None:
 
 
 def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
-    """Page out the streams and mirrors that use the most memory. Return the bytes freed."""
+    """Page out the streams and mirrors that use the most memory, or schedule them for the following
+    batches. Return the bytes that this frees.
+    """
     replicas: list[Replica] = []
     for line in lines:
         replica = sole_owner(line)
@@ -78,14 +82,19 @@ def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
             replicas.append(replica)
     # Avoid tiny segments, unless the replicas that stay could together fill half of the memory.
     bytes_min = min(memory.head_eviction_min_bytes, memory.bytes_max // (2 * len(replicas) + 1))
+    if memory.sustains_alarm:
+        bytes_min = min(bytes_min, ALARM_SEGMENT_BYTES_MIN)
     replicas.sort(key=lambda each: each.journal_bytes, reverse=True)
     freed: i64 = 0
-    for replica in replicas[:SPILL_WRITES_MAX]:
+    for number, replica in enumerate(replicas):
         if freed >= min(excess, memory.disk_budget) or replica.journal_bytes < bytes_min:
             break
-        freed += replica.journal_bytes
-        replica.move_to_segments(0)
-        freed -= replica.journal_bytes
+        if number < SPILL_WRITES_MAX:
+            freed += replica.page_out()
+        elif freed > 0:
+            # If nothing could be paged out so far, this would only start the next round at once.
+            memory.spill(replica.line, 0)
+            freed += replica.journal_bytes
     return freed
 
 

@@ -407,6 +407,11 @@ class Memory:
                 before = line.ready.on_disk_count
                 extra = line.spill(min(budget, SPILL_BYTES), count)
                 count -= line.ready.on_disk_count - before
+                # A mirror or a stream has no tail.
+                observer = None if line.log is None else line.log.observer
+                size: i64 = 0 if observer is None else observer.page_out()
+                if size > 0:
+                    extra = size
             if extra == NOTHING_TO_SPILL:
                 line.spill_target_bytes = -1
                 del self.spilling_lines[0]
