@@ -9,6 +9,7 @@ from random import Random
 
 from pamqp.commands import Basic
 
+from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.defaults import DefaultCluster
 from tests.support.cluster.replicas import QUORUM, in_sync
@@ -69,13 +70,26 @@ def _restart_while_cut_off(cluster, random, publishers):
     cluster.advance(5.0)
 
 
+def _declare(cluster, random):
+    """Declare a queue that is one replica short if two stop, and cannot get another one."""
+    arguments = random.choice(ARGUMENTS)
+    if arguments == QUORUM:
+        arguments, policy = QUORUM | {"x-quorum-initial-group-size": 4}, {"min-in-sync": 3}
+    else:
+        names = [f"node-{node}" for node in ("b", *random.sample("acd", 2))]
+        policy = {"ha-mode": "nodes", "ha-params": names}
+    set_policy(cluster.administered, "/", "fixed", "^q$", policy)
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
+    cluster.advance(3.0)
+
+
 def play(seed):
     """Return the number of messages that arrived."""
     random = Random(seed)
     cluster = DefaultCluster("abcd")
-    channel(cluster, "b").declare_queue("q", durable=True, arguments=random.choice(ARGUMENTS))
-    cluster.advance(3.0)
-    stopped = random.sample(in_sync(cluster), 2)
+    _declare(cluster, random)
+    replicas = in_sync(cluster)
+    stopped = random.sample(replicas, 2)
     running = [node for node in "abcd" if node not in stopped]
     publishers = [Publisher(cluster, node, mode) for node in running for mode in MODES]
 
@@ -92,7 +106,7 @@ def play(seed):
         cluster.nodes[node].stop()
         publish_for(random.choice((0, 1, 5)))
     publish_for(8)
-    assert len(in_sync(cluster, running[0])) == 1
+    assert len(in_sync(cluster, running[0])) == len(replicas) - 2
     cluster.slow_disks = {stopped[0]}
     cluster.nodes[stopped[0]].start()
     publish_for(1)
