@@ -62,11 +62,10 @@ class RouteKeys:
                 is_retry = is_retry or self._returns[route, *way]
         if is_retry:
             return patterns
-        entering, target = self._entering(name), graph.exchange(route.exchange)
-        if not entering or (target and target.routing_type == DIRECT):
-            return [*entering, name]
+        if not (entering := self._entering(name)):
+            return [name]
         # Like a link, a delay queue publishes ordinary messages. Elsewhere, two patterns may
-        # overlap although neither matches the other.
+        # overlap although neither matches the other, and a CC header can add any key.
         return entering if has_timer and has_delay_name(name) else [ANY_KEY]
 
     def of_link(self, link: Link) -> list[str]:

@@ -156,21 +156,20 @@ def test_a_route_into_the_main_exchange_does_not_keep_its_subscribers(site, base
 
 
 @pytest.mark.parametrize(
-    ("kind", "key", "bound", "is_kept"),
+    ("kind", "key", "bound"),
     [
-        ("direct", "order.*", "order.paid", True),
-        ("topic", "order.paid", "order.#", True),
-        ("topic", "#", "mail.*", True),
-        ("direct", "order.*", "work", True),
-        ("fanout", "order.*", "", True),
-        ("topic", "order.*", "*.paid", True),
-        ("topic", "order.*", "work", True),
-        ("direct", "order.*", "mail.sent", False),
+        ("direct", "order.*", "order.paid"),
+        ("topic", "order.paid", "order.#"),
+        ("topic", "#", "mail.*"),
+        ("direct", "order.*", "work"),
+        ("fanout", "order.*", ""),
+        ("topic", "order.*", "*.paid"),
+        ("topic", "order.*", "work"),
+        # A CC header can have this key.
+        ("direct", "order.*", "mail.sent"),
     ],
 )
-def test_a_shared_dead_letter_exchange_keeps_the_queues_for_known_keys(
-    site, kind, key, bound, is_kept
-):
+def test_a_shared_dead_letter_exchange_keeps_the_queues_for_all_keys(site, kind, key, bound):
     document = {
         "queues": [queue("work", dead_letter_exchange="x"), queue("other")],
         "exchanges": [exchange("x", kind)],
@@ -179,7 +178,7 @@ def test_a_shared_dead_letter_exchange_keeps_the_queues_for_known_keys(
     site.apply(document)
     site.apply({"queues": [queue("dead")], "bindings": [binding("x", "dead", bound)]})
     site.apply(document, prune=".")
-    assert ("dead" in site.counts()) == is_kept
+    assert "dead" in site.counts()
 
 
 @pytest.mark.parametrize("delay", [queue("wait"), queue("hold", message_ttl=60_000)])
