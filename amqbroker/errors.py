@@ -191,13 +191,17 @@ def not_implemented(explanation: str, plain: str = "") -> ConnectionException:
 
 # The error texts for a definition change that may have been lost in a failover.
 LEADER_CHANGED: Final = "the queue has a new leader, and may not have been deleted: try again"
+UNANSWERED: Final = (
+    "a node or ZooKeeper has not answered within the absence timeout, and the command may still "
+    "take effect: see cluster_status"
+)
 CONTROLLER_CHANGED: Final = (
     "another node became the controller of the cluster, and may not have the change: try again"
 )
 
 
 class ChangeAbandonedError(Exception):
-    """A definition change may have been lost, because this node is no longer the controller."""
+    """A definition change may be lost, because of a new controller or an unreachable node."""
 
 
 class DiskError(Exception):

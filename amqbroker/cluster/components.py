@@ -202,6 +202,12 @@ class ClusterComponents(ClusterApi):
     def awaits_leader(self, queue: Queue) -> bool:
         return self.forwarding.awaits_leader(queue)
 
+    def overdue_position(self) -> int:
+        return self.forwarding.deadlines.overdue_position
+
+    def has_delayed_letters(self, target: Queue) -> bool:
+        return self.forwarding.has_delayed_letters(target)
+
     def is_overdue(self, queue: Queue) -> bool:
         return self.forwarding.deadlines.is_overdue(queue)
 

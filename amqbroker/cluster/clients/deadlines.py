@@ -5,7 +5,9 @@ while: ZooKeeper is down during a partition, or the restarted replicas wait for 
 (replication/succession.py). Its clients are treated as if its nodes were silent. They wait until
 the queue is *overdue*, and are refused from then on.
 
-A publish can also be overdue at a working leader, whose mirrors have gone while it was in flight.
+A request can also be overdue at a working node, which waits for one that cannot be removed, or for
+mirrors that have gone. Such a publish is nacked. The outcome of any other command is unknown, so
+its connection is closed.
 """
 
 from __future__ import annotations
@@ -17,9 +19,10 @@ from amqbroker.cluster.clients.outgoing import OVERDUE_S
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
+from amqbroker.errors import UNANSWERED
 from amqbroker.queues.queue import Queue
 
-# The interval at which the age of publishes is measured.
+# The interval at which the age of requests is measured.
 CHECK_INTERVAL_S: Final = 0.5
 
 
@@ -33,13 +36,13 @@ class Deadlines:
         # Each peer's incarnation, or 0 if it is unreachable, and the time since which that is so.
         self._peers: dict[str, tuple[int, float]] = {}
         self._ready_since = self._checked_at = self._now()
-        # The time and the number of the latest publish at each recent check.
-        self._checks: deque[tuple[float, int]] = deque()
-        # The publishes up to this number have waited for the whole timeout.
-        self.overdue_number = 0
+        # The time, the last publish number and the last synced position at each recent check.
+        self._checks: deque[tuple[float, int, int]] = deque()
+        # The requests up to this number and this position have waited for the whole timeout.
+        self.overdue_number = self.overdue_position = 0
 
     def tick(self, last_number: int) -> bool:
-        """Note the time, and return whether the waiting publishes are due for a check."""
+        """End the overdue commands, and return whether the publishes are due for a check."""
         nodes, now, checks = self._nodes, self._now(), self._checks
         if not nodes.is_ready:
             self._ready_since = now
@@ -53,9 +56,14 @@ class Deadlines:
         if self._broker.alarms.reason():
             # The publishers have been told to wait, and a full disk stores nothing.
             checks.clear()
-        checks.append((now, last_number))
+        checks.append((now, last_number, self._broker.journal.synced_position))
         while now - checks[0][0] >= self._timeout_s():
-            self.overdue_number = checks.popleft()[1]
+            _, self.overdue_number, self.overdue_position = checks.popleft()
+        durable = self._broker.durable_position()
+        for channel in list(self._broker.channels_awaiting_journal):
+            is_overdue = durable < channel.awaited_position() <= self.overdue_position
+            if is_overdue and not channel.client.is_closing():
+                channel.client.force_close(UNANSWERED)
         return True
 
     def is_stalled(self, queue: Queue) -> bool:

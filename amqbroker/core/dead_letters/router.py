@@ -99,7 +99,10 @@ RETRY_INTERVAL_S: Final = 1.0
 CAPACITY_REQUEST_MAX: Final = 256
 # The value of `PendingDeadLetter.position` once the entry has left its source queue.
 REMOVED: Final = -1
+# The values of `OutgoingLetter.stored_term` if the original is not retained, and if the copy is
+# in flight, and so reaches any new leader.
 NO_TERM: Final = -1
+ANY_TERM: Final = -2
 # The delay between a change of the waiting dead letters and the saving of their checkpoint.
 CHECKPOINT_DELAY_S: Final = 0.25
 # The maximum number of a queue's unroutable dead letters that a periodic checkpoint lists.
@@ -185,7 +188,7 @@ class OutgoingLetter:
 
     If the queue rejects the copy, the copy is retried if `may_wait` is set and dropped otherwise.
     `may_be_duplicate` is set if the queue may have received the copy before. `stored_term` is the
-    term in which the queue accepted a copy whose original is retained.
+    term in which the queue was sent a copy whose original is retained.
     """
 
     __slots__ = (
@@ -260,7 +263,7 @@ class DeadLettering(TimerTarget):
         self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
         # Likewise, those that the target would refuse even if it were empty.
         self._oversized_letters: dict[int, list[OutgoingLetter]] = {}
-        # Likewise, those that the target has, but on too few replicas.
+        # Likewise, those that are long in flight, or that the target has on too few replicas.
         self._retained_letters: dict[int, list[OutgoingLetter]] = {}
         self._last_sequence: i64 = 0
         self._is_stopping = False
@@ -990,19 +993,22 @@ class DeadLettering(TimerTarget):
     def on_under_replicated(self, message: Message, target: Queue) -> None:
         """Retain a dead letter's original if it is safer than the copy that the target has."""
         letter = self._sent_letters.get((id(message), int(target.id)))
-        if letter is None or not letter.may_wait or letter.stored_term != NO_TERM:
-            return
-        pending, replicator = letter.pending, letter.pending.queue.replicator
-        if (
-            target.placement is None
-            or replicator is None
-            or replicator.has_only_copy(pending.entry)
-        ):
-            return
-        pending.copies_pending += 1
-        pending.entry.line.doubt(pending.entry.index)
-        letter.may_be_duplicate, letter.stored_term = True, target.placement.term
-        self._block(letter)
+        replicator = None if letter is None else letter.pending.queue.replicator
+        if letter and replicator and not replicator.has_only_copy(letter.pending.entry):
+            self._retain(letter, _term_of(target))
+
+    def on_delayed(self, message: Message, target: Queue) -> None:
+        """Retain a dead letter's original, because no position covers the copy in flight."""
+        letter = self._sent_letters.get((id(message), int(target.id)))
+        if letter is not None:
+            self._retain(letter, ANY_TERM)
+
+    def _retain(self, letter: OutgoingLetter, term: i64) -> None:
+        if letter.may_wait and letter.stored_term == NO_TERM:
+            letter.pending.copies_pending += 1
+            letter.pending.entry.line.doubt(letter.pending.entry.index)
+            letter.may_be_duplicate, letter.stored_term = True, term
+            self._block(letter)
 
     # Rejected dead letters.
 
@@ -1092,23 +1098,26 @@ class DeadLettering(TimerTarget):
         self._set_timer()
 
     def _release_retained(self, budget: Budget) -> None:
-        """Settle the originals whose targets have enough replicas again. A new leader may lack the
+        """Settle the originals whose copies are on enough replicas now. A new leader may lack the
         copy, and gets another.
         """
         cluster = self._broker.cluster
         for target_id, letters in list(self._retained_letters.items()):
+            assert cluster is not None
             target, done = letters[0].target, 0
-            if not (target.deleted or cluster is None or cluster.accepts_publishes(target)):
+            is_safe = cluster.accepts_publishes(target) and not cluster.has_delayed_letters(target)
+            if not (is_safe or target.deleted):
                 continue
             while done < len(letters) and budget.take_one():
                 letter, done = letters[done], done + 1
-                if target.placement is not None and letter.stored_term == target.placement.term:
+                if letter.stored_term in (ANY_TERM, _term_of(target)):
                     self._unblock(letter)
                     self._copy_arrived(letter.pending, 0)
                 else:
                     letter.stored_term = NO_TERM
                     self._add_blocked(letter)
             del letters[:done]
+            self.blocked_letters.get(target_id, []).sort(key=_sequence_of)
             if letters:
                 self.should_retry = True
             else:
@@ -1155,6 +1164,10 @@ class DeadLetterPhase(Phase):
 
     def has_work(self) -> bool:
         return self._router.has_work()
+
+
+def _term_of(queue: Queue) -> i64:
+    return 0 if queue.placement is None else queue.placement.term
 
 
 def _sequence_of(letter: OutgoingLetter) -> int:

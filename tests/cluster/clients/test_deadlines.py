@@ -185,3 +185,45 @@ def test_a_dead_letter_for_an_unreachable_leader_delays_no_other_confirm(copies,
     heal()
     cluster.advance(6.0)
     assert ch.get_bodies("dead") == [first.body, second.body]
+
+
+@pytest.mark.parametrize("delayed", ["dead letter", "publish", "commit"])
+def test_a_leader_that_waits_for_its_mirror_delays_no_confirm_of_another_queue(delayed):
+    cluster = DefaultCluster()
+    channel(cluster, "c").declare_queue("dead", durable=True)
+    ch = channel(cluster, "a")
+    ch.declare_queue("q", durable=True, arguments=TO_DEAD)
+    confirmed(cluster, "a", [0])
+    job = ch.must_get("q")
+    heal = partition(cluster)
+    if delayed == "dead letter":
+        ch.reject(job.tag, requeue=False)
+    else:
+        if delayed == "commit":
+            ch.call(Tx.Select(), Tx.SelectOk)
+        ch.publish(job.body, key="dead", properties=PERSISTENT)
+        if delayed == "commit":
+            ch.send(Tx.Commit())
+    cluster.advance(OVERDUE_S + 1)
+    bystander = confirming(cluster, "a")
+    cluster.advance(8.0)
+    assert (seen(bystander), seen(ch)) == ([Basic.Ack], [])
+    assert bool(broker(cluster, "a").dead_letters.entries()) == (delayed == "dead letter")
+    heal()
+    cluster.advance(8.0)
+    assert seen(ch) == [Tx.CommitOk] * (delayed == "commit")
+    assert channel(cluster, "a").get_bodies("dead") == [job.body]
+    assert not broker(cluster, "a").dead_letters.entries()
+
+
+@pytest.mark.parametrize("node", "ab")
+def test_a_change_that_needs_an_unremovable_node_closes_only_its_own_connection(node):
+    cluster = DefaultCluster()
+    ch, idle = channel(cluster, node), channel(cluster, node)
+    cluster.register_is_away = True
+    cluster.nodes["c"].stop()
+    ch.send(Queue.Declare(queue="q", durable=True))
+    cluster.advance(TIMEOUT_S)
+    assert seen(ch) == []
+    cluster.advance(DEADLINE_S - TIMEOUT_S)
+    assert (seen(ch), seen(idle)) == ([320], [])
