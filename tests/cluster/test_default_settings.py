@@ -13,6 +13,7 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.defaults import DefaultCluster
 from tests.support.cluster.disk_faults import (
     confirmed,
+    has_logged,
     lead,
     power_cut,
     revert,
@@ -252,3 +253,44 @@ def test_a_short_queue_gets_its_replica_on_a_disk_that_is_more_than_half_full():
     set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
     cluster.advance(2.0)
     assert in_sync(cluster) == "abc"
+
+
+@pytest.mark.long
+def test_a_new_leader_states_the_size_of_a_waiting_replica():
+    cluster = DefaultCluster(copies=1)
+    fill(cluster)
+    measure(cluster, "b", 1_000_000)
+    set_policy(cluster.administered, "/", "p", "", {"ha-mode": "all"})
+    cluster.advance(2.0)
+    lead(cluster, "c")
+    cluster.advance(2.0)
+    assert (queue(cluster, "a").leader, in_sync(cluster)) == ("c", "ac")
+
+
+@pytest.mark.long
+def test_a_replacement_may_take_most_of_the_room_but_raises_no_alarm():
+    cluster = DefaultCluster("abcd")
+    fill(cluster, count=10)
+    assert in_sync(cluster) == "abc"
+    measure(cluster, "d", 900_000)
+    cluster.nodes["b"].stop()
+    cluster.nodes["c"].stop()
+    cluster.advance(5.0)
+    assert in_sync(cluster) == "a"
+    measure(cluster, "d", 1_300_000)
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "ad"
+
+
+@pytest.mark.long
+def test_a_queue_whose_replicas_have_all_missed_its_declaration_is_not_damaged():
+    cluster = DefaultCluster("abcde")
+    files = {node: snapshot(cluster, node) for node in "abcde"}
+    declare(cluster, "b")
+    replicas = queue(cluster, "b").placement.replicas
+    power_cut(cluster)
+    for node in replicas:
+        revert(cluster, node, files[node])
+    start_in_turn(cluster, [node for node in "abcde" if node not in replicas] + replicas[1:])
+    confirmed(cluster, replicas[1], range(3))
+    assert not any(has_logged(cluster, node, "damaged replica") for node in "abcde")

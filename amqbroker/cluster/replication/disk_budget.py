@@ -1,4 +1,4 @@
-"""Keeps the copies of newly replicated queues from filling a mirror's disk.
+"""Keeps the copies of queues from filling a mirror's disk.
 
 An upgrade, a policy or a further node can add replicas to queues with long backlogs. A disk alarm
 would block the publishers of the whole cluster, whereas such a queue is no worse off without its
@@ -11,11 +11,13 @@ room.
 Short queues need not wait behind long ones: a copy also fits if that much for every queue would
 take at most a tenth of the free space.
 
-A replica that a queue has lost is always copied, because publishes may depend on it.
+A replica that moves, or replaces a lost one, may take nearly all the free space, because publishes
+may depend on it. It too waits rather than raise the alarm.
 """
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final, final
 
 from amqbroker.cluster.replication.policies import configured_replicas
@@ -29,25 +31,42 @@ from amqbroker.runtime.throttles import LogThrottle
 
 LOG_INTERVAL_S: Final = 60.0
 SHORT_QUEUES_DIVISOR: Final = 10
+# Even a replacement leaves this part of the free space, for new messages.
+RESERVE_DIVISOR: Final = 10
+# The number of messages from which the size of a line's part in the journal is estimated.
+SAMPLE_COUNT: Final = 1024
+# The first release that tells a replacement from an added replica by itself.
+REPLACEMENTS_RELEASE: Final = 12
 
 
 def added_bytes(broker: Broker, queue: Queue, placement: Placement, node: str) -> int:
-    """Estimate the size of a node's replica if the queue has never had that many, or return 0.
-    Called on the leader.
+    """Estimate the size of a node's replica, or return 0 if it must not wait. Called on the
+    leader.
     """
-    if node in placement.current() or placement.peak_in_sync >= len(placement.replicas):
+    cluster = broker.cluster
+    if cluster is None or node in placement.current():
         return 0
-    spec = configured_replicas(broker, queue)
-    if spec is None or 0 < spec.count <= placement.peak_in_sync:
-        # The replica merely moves (cluster/leadership/rebalance.py).
-        return 0
-    return _local_bytes(queue)
+    may_wait = cluster.release_of(node) >= REPLACEMENTS_RELEASE or _is_growing(broker, queue)
+    return _local_bytes(queue) if may_wait else 0
+
+
+def _is_growing(broker: Broker, queue: Queue) -> bool:
+    """Return whether a queue is assigned more replicas than it has ever had, other than to move
+    one (cluster/leadership/rebalance.py).
+    """
+    spec, placement = configured_replicas(broker, queue), queue.placement
+    if placement is None or placement.peak_in_sync >= len(placement.replicas):
+        return False
+    return spec is None or not 0 < spec.count <= placement.peak_in_sync
 
 
 def _local_bytes(queue: Queue) -> int:
     size = 0
     for line in queue.lines():
-        size += int(line.ready.tail_cost() + line.unacked_bytes)
+        # Unlike the ready messages, these exist before a new leader serves, and in every state.
+        entries = attach(line, queue.replicator).entries
+        costs = [int(each.message.cost) for each in islice(entries.values(), SAMPLE_COUNT)]
+        size += sum(costs) * len(entries) // max(len(costs), 1)
         if line.log is not None:
             size += sum([int(segment.size) for segment in line.log.backlog.segments])
     return size
@@ -77,7 +96,9 @@ class DiskBudget:
         self._refresh()
         alarms, size = self._broker.alarms, max(size - _local_bytes(queue), 0)
         free = int(alarms.disk_free_bytes - alarms.disk_free_limit) - self._reserved_bytes
-        missing = self._stored_bytes + self._reserved_bytes + 2 * size - free
+        missing = size + free // RESERVE_DIVISOR - free if size > 0 else 0
+        if _is_growing(self._broker, queue):
+            missing = self._stored_bytes + self._reserved_bytes + 2 * size - free
         is_short = size * len(self._broker.queues_by_id) * SHORT_QUEUES_DIVISOR <= free
         is_measured = alarms.disk_free_bytes > 0 or alarms.is_disk_low_or_full()
         if is_measured and missing > 0 and not is_short:

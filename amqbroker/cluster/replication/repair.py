@@ -20,6 +20,8 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.log import DefinitionLog
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
+from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.replacements import has_replica
 from amqbroker.cluster.replication.replica_states import (
     DAMAGED,
@@ -40,6 +42,7 @@ from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach, missing_until_of
+from amqbroker.queues.replication.watermark import is_async
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import local_key, write_local_record
 
@@ -137,8 +140,12 @@ class Repairs:
             if queue.id in self.deleted_queue_ids and queue.durable and has_other_source(queue):
                 self._save(self._doubt(queue, DAMAGED))
         elif from_snapshot and nodes.own_id in placement.sources():
-            # This node has either lost the queue, or never received its first messages.
-            self._save(self._doubt(queue, DAMAGED))
+            # This node has either lost the queue, or missed its declaration. If a second replica
+            # must be compared, and that has nothing either, no message was ever confirmed.
+            is_compared = required_in_sync(queue) > 1 and not is_async(queue)
+            is_new = placement.term == 0 and len(placement.in_sync) >= WITNESS_NODES_MIN
+            is_sound = is_compared and is_new and not nodes.election.witnesses.has_journal_damage
+            self._save(self._doubt(queue, UNVERIFIED if is_sound else DAMAGED))
         elif not self._states.has_reported():
             self._doubt_after_restart(queue)
 

@@ -162,9 +162,10 @@ class QueueCommands:
         """Wait until a queue that has become a quorum queue has stored its transient messages."""
         queue = actions.find_queue(self._runner.node.broker, vhost, name)
         # The leader may apply the change later than the controller.
-        with anyio.move_on_after(CHANGE_TIMEOUT_S):
-            while not queue.line.stores_transient:
-                await self._runner.wait_turn()
+        broker = self._runner.node.broker
+        deadline = broker.now + CHANGE_TIMEOUT_S
+        while not queue.line.stores_transient and broker.now < deadline:
+            await self._runner.wait_turn()
         if not queue.line.stores_transient:
             raise ManagementError(FAILED, "its leader does not regard it as a quorum queue")
         actions.check_is_leader(queue)

@@ -207,8 +207,10 @@ def an_eligible_replica_keeps_its_place_beside_spare_nodes(_seed=0):
     cluster = with_messages("abcde")
     assert in_sync(cluster) == "abc"
     page_out(cluster, "a")
-    stop_in_turn(cluster, "cb")
+    stop_in_turn(cluster, "c")
+    # A spare node would copy an intact replica as soon as b has stopped.
     damage_segment(cluster, "a")
+    stop_in_turn(cluster, "b")
     cluster.advance(REPLACE_AFTER_S + HEAL_S)
     start_in_turn(cluster, "b")
     assert contents(cluster, "d") == [0, 1, 2], LOST
@@ -246,7 +248,7 @@ def order_survives_a_restart_during_a_catch_up(_seed=0):
 def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
     """The target queue's mirrors die while the dead letter is in flight.
 
-    The copy in the journal of the target's leader is then damaged.
+    The copy on the target's leader is then damaged.
     """
     cluster = MemoryCluster()
     declared(cluster, "a")
@@ -261,8 +263,10 @@ def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
     cluster.hung = set()
     cluster.advance(2 * LEAVE_S)
     cluster.nodes["a"].stop()
-    damage_journal(cluster, "a", b"x-first-death-queue")
-    start_in_turn(cluster, "abc")
+    start_in_turn(cluster, "a")
+    page_out(cluster, "a")
+    damage_segment(cluster, "a")
+    start_in_turn(cluster, "bc")
     assert contents(cluster, "c", "source") + contents(cluster, "c") == [0], LOST
 
 
