@@ -477,7 +477,7 @@ def test_let_lead_promotes_an_out_of_sync_mirror_only_with_force(cluster):
     cluster.start(mirror)
     said = run(nodes[own], "let_lead", mirror, code=69)
     assert f"1 queue is waiting for nodes that are down, and node '{mirror}' may lack" in said
-    assert "messages: q. Those messages are lost, unless another running node has them" in said
+    assert "messages: q. Those messages are lost if it becomes the leader" in said
     assert run(nodes[own], "let_lead", mirror, "--force") == (
         f"node '{mirror}' now leads 1 more queue\n"
     )

@@ -34,6 +34,7 @@ from tests.sim.features import runs
 from tests.sim.features import runs as feature_runs
 from tests.sim.lag import breaks as lag_breaks
 from tests.sim.scripted import SCRIPTED
+from tests.sim.service import breaks as service_breaks
 from tests.sim.sites import breaks as link_breaks
 from tests.sim.slow_disks import breaks as slow_disk_breaks
 from tests.sim.streams import breaks as stream_breaks
@@ -579,6 +580,7 @@ BREAKS = {
     **UNIQUE_BREAKS,
     **slow_disk_breaks.BREAKS,
     **lag_breaks.BREAKS,
+    **service_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
     **disk_breaks.BREAKS,
@@ -653,6 +655,8 @@ def find(name, seeds):
         play = slow_disk_breaks.RUNS[name]
     elif name in lag_breaks.BREAKS:
         play = lag_breaks.RUNS[name]
+    elif name in service_breaks.BREAKS:
+        play = service_breaks.RUNS[name]
     elif name in stream_breaks.BREAKS:
         play = stream_breaks.RUNS[name]
     elif name in link_breaks.BREAKS:

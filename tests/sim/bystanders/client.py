@@ -29,7 +29,7 @@ class Client:
 
     def __init__(self, node, *frames):
         self.node, self.peer, self.received = node, Peer(node.transport()), []
-        properties = {"capabilities": {"consumer_cancel_notify": True}}
+        properties = {"capabilities": {"consumer_cancel_notify": True, "connection.blocked": True}}
         self.peer.send_raw(PROTOCOL_HEADER)
         self.peer.send(0, Connection.StartOk(properties, "PLAIN", "\0stranger\0stranger-pw"))
         self.peer.send(0, Connection.TuneOk(100, 131072, 0))
