@@ -219,7 +219,8 @@ class World:
                     other.cluster.connection_opened(node.name, self.now)
 
     def is_refused(self, node, peer):
-        heard_at = node.cluster.election.neighbours[peer].last_received_at
+        known = node.cluster.election.neighbours.get(peer)
+        heard_at = 0.0 if known is None else known.last_received_at
         return self.refuses_at_once or (self.refuses and self.now - heard_at > FAILURE_TIMEOUT_S)
 
     def lives(self, node, other):
