@@ -81,14 +81,16 @@ def test_the_last_node_routes_dead_letters_and_retains_those_that_other_disks_ha
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("change", ["purge", "delete the target", "delete the source", "restart"])
-def test_a_retained_dead_letter_ends_with_its_queues_and_is_repeated_after_a_restart(change):
+@pytest.mark.parametrize(
+    "change", ["purge", "delete the target", "delete the source", "stop", "crash"]
+)
+def test_a_retained_dead_letter_ends_with_its_queues_and_is_repeated_after_a_crash(change):
     cluster = MemoryCluster()
     ch = with_two_dead_letters(cluster, "drop-head", stop_b_and_c)
     if change == "purge":
         ch.purge("q")
-    elif change == "restart":
-        cluster.stop_cleanly("a")
+    elif change in ("stop", "crash"):
+        cluster.stop_cleanly("a") if change == "stop" else cluster.nodes["a"].stop()
         cluster.nodes["a"].start()
     else:
         ch.delete_queue("dead" if "target" in change else "q")
@@ -96,9 +98,9 @@ def test_a_retained_dead_letter_ends_with_its_queues_and_is_repeated_after_a_res
     ch, bodies = channel(cluster, "a"), [b"1", b"2"]
     assert not broker(cluster, "a").dead_letters.entries()
     if "source" not in change:
-        assert ch.get("q") is None
+        assert ch.get_bodies("q") == (bodies if change == "crash" else [])
     if "target" not in change:
-        assert ch.get_bodies("dead") == bodies * (2 if change == "restart" else 1)
+        assert ch.get_bodies("dead") == bodies
 
 
 def replicate(cluster, name):

@@ -21,6 +21,9 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.errors import UNANSWERED
 from amqbroker.queues.queue import Queue
+from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.remote.remote_sessions import RemoteCommand
+from amqbroker.sessions.waits import Wait
 
 # The interval at which the age of requests is measured.
 CHECK_INTERVAL_S: Final = 0.5
@@ -40,6 +43,8 @@ class Deadlines:
         self._checks: deque[tuple[float, int, int]] = deque()
         # The requests up to this number and this position have waited for the whole timeout.
         self.overdue_number = self.overdue_position = 0
+        # The waits of channels, while this node's position does not advance.
+        self._waiting_since: dict[Wait, float] = {}
 
     def tick(self, last_number: int) -> bool:
         """End the overdue commands, and return whether the publishes are due for a check."""
@@ -59,12 +64,25 @@ class Deadlines:
         checks.append((now, last_number, self._broker.journal.synced_position))
         while now - checks[0][0] >= self._timeout_s():
             _, self.overdue_number, self.overdue_position = checks.popleft()
-        durable = self._broker.durable_position()
-        for channel in list(self._broker.channels_awaiting_journal):
-            is_overdue = durable < channel.awaited_position() <= self.overdue_position
-            if is_overdue and not channel.client.is_closing():
-                channel.client.force_close(UNANSWERED)
+        # Replies are late if those of the check before the last are still due.
+        is_late = len(checks) > 2 and not self._broker.is_durable(checks[-3][2])
+        earlier, self._waiting_since = self._waiting_since, {}
+        for client in list(self._broker.clients.values()) if is_late else []:
+            for channel in list(client.channels.values()):
+                self._check_channel(channel, earlier, checks[-3][0])
         return True
+
+    def _check_channel(self, channel: Channel, earlier: dict[Wait, float], since: float) -> None:
+        client, confirms, wait = channel.client, channel.confirms, channel.wait
+        oldest = 0 if confirms is None else confirms.oldest_position()
+        if confirms and self._broker.confirmable_position() < oldest <= self.overdue_position:
+            confirms.nack_pending(client.output, channel.number)
+            client.mark_output()
+        # A forwarded command is timed by the node that runs it.
+        if wait is not None and not isinstance(wait, RemoteCommand):
+            since = self._waiting_since[wait] = earlier.get(wait, since)
+            if self._now() - since >= self._timeout_s() and not client.is_closing():
+                client.force_close(UNANSWERED)
 
     def is_stalled(self, queue: Queue) -> bool:
         return self._outage_s(queue) >= OVERDUE_S

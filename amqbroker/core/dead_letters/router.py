@@ -595,7 +595,10 @@ class DeadLettering(TimerTarget):
         blocked: dict[PendingDeadLetter, list[Queue]] = {}
         for letter in self._all_blocked():
             if letter.pending.queue.id in checkpoints:
-                blocked.setdefault(letter.pending, []).append(letter.target)
+                awaited = blocked.setdefault(letter.pending, [])
+                # A planned end must not repeat the copy of a retained original, as a crash does.
+                if letter.pending.queue is not ending or letter.stored_term < 0:
+                    awaited.append(letter.target)
         for pending, awaited in blocked.items():
             self._record_progress(pending, awaited, checkpoints[pending.queue.id])
         for queue_id, queue in queues.items():
@@ -608,7 +611,7 @@ class DeadLettering(TimerTarget):
         A stop may remove a transient exchange or target. Those letters would then be dropped as
         unroutable, so they become ready again instead.
         """
-        if self.unroutable.count_of(queue) > 0:
+        if self.unroutable.count_of(queue) > 0 or queue.blocked_dead_letters() > 0:
             self._unsaved_queues[queue.id] = queue
         if queue.id in self._unsaved_queues:
             self._save_checkpoints(queue)

@@ -227,3 +227,26 @@ def test_a_change_that_needs_an_unremovable_node_closes_only_its_own_connection(
     assert seen(ch) == []
     cluster.advance(DEADLINE_S - TIMEOUT_S)
     assert (seen(ch), seen(idle)) == ([320], [])
+
+
+def test_a_command_that_waits_for_an_unremovable_mirror_closes_its_connection():
+    cluster = DefaultCluster()
+    channel(cluster, "a").declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    cluster.advance(1.0)
+    cluster.register_is_away = True
+    cluster.nodes["c"].stop()
+    publisher = confirming(cluster, "a")
+    clients = [declaring(cluster, node) for node in "ab"]
+    cluster.advance(DEADLINE_S)
+    assert list(map(seen, [publisher, *clients])) == [[Basic.Nack], [320], [320]]
+
+
+def test_a_publish_behind_an_uncommitted_policy_is_nacked():
+    cluster = DefaultCluster(copies=1)
+    channel(cluster, "a").declare_queue("q", durable=True)
+    cluster.register_is_away = True
+    cluster.nodes["c"].stop()
+    set_policy(broker(cluster, "a"), "/", "limit", "", {"max-length": 10})
+    publisher = confirming(cluster, "a")
+    cluster.advance(DEADLINE_S)
+    assert seen(publisher) == [Basic.Nack]
