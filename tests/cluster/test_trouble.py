@@ -6,6 +6,7 @@ import pytest
 from pamqp import commands
 from pamqp.commands import Channel
 
+from amqbroker.management.policies import set_policy
 from tests.support.cluster.absences import declare_dead
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -117,7 +118,10 @@ def test_a_confirm_waits_for_enough_replicas(node):
     Confirms for other queues are not delayed meanwhile.
     """
     cluster = MemoryCluster("abcd", front="d")
-    channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
+    # Named replicas get no substitute on the spare node.
+    named = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b", "node-c"]}
+    set_policy(cluster.administered, "/", "named", "^q$", named)
+    channel(cluster, "b").declare_queue("q", durable=True)
     channel(cluster, "b").declare_queue("other", durable=True)
     cluster.advance(3.0)
     ch = confirming(cluster, node)
@@ -227,6 +231,8 @@ def test_a_node_delivers_no_messages_while_it_is_not_a_member():
 @pytest.mark.parametrize("node", "bd")
 def test_a_publish_awaiting_replicas_is_confirmed_when_its_queue_is_deleted(node):
     cluster = MemoryCluster("abcd", front="d")
+    # The spare node is not enough.
+    set_policy(cluster.administered, "/", "all", "", {"min-in-sync": 3})
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
     ch = confirming(cluster, node)

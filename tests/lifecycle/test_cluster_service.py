@@ -475,9 +475,12 @@ def test_let_lead_promotes_an_out_of_sync_mirror_only_with_force(cluster):
     ch.expect_confirms(2, first=2)
     nodes[leader].stop(signal.SIGKILL)
     cluster.start(mirror)
+    status = run(nodes[own], "cluster_status")
+    assert "is ready, but cannot serve 1 queue" in status
+    assert f"cannot be used: q. Start or reconnect node '{leader}'" in status
     said = run(nodes[own], "let_lead", mirror, code=69)
     assert f"1 queue is waiting for nodes that are down, and node '{mirror}' may lack" in said
-    assert "messages: q. Those messages are lost if it becomes the leader" in said
+    assert "messages: q. Those messages are lost, unless another running node has them" in said
     assert run(nodes[own], "let_lead", mirror, "--force") == (
         f"node '{mirror}' now leads 1 more queue\n"
     )

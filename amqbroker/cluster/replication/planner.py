@@ -16,7 +16,7 @@ dropped from the end of the list, once all others are in sync.
 cluster/leadership/rebalance.py moves replicas by this rule.
 
 A queue that is below `min-in-sync` gets surplus replicas at once. They go to the end of the list,
-so the absent replicas keep their data if they return before the copy is complete.
+so the absent replicas keep their places if they return within REPLACE_AFTER_S.
 
 A queue that has ever been replicated keeps a placement, even with a single replica, because its
 term numbers must keep increasing.
@@ -75,6 +75,8 @@ from amqbroker.runtime import log
 # A replica whose node has been absent for this long is moved to another node, if a spare node is
 # available. A non-durable queue waits as long for its last in-sync replicas.
 REPLACE_AFTER_S: Final = 60.0
+# While the nodes of a cluster stop or start one after another, no surplus replica is worth a copy.
+SURPLUS_DELAY_S: Final = 8.0
 NEVER: Final = float("inf")
 
 
@@ -760,12 +762,8 @@ class Placements:
             if self._is_present(node, members, now)
             or self._is_named_and_may_rejoin(node, spec.names)
         ]
-        # An incomplete surplus replica displaces no other.
-        kept = [
-            node
-            for index, node in enumerate(present)
-            if not 0 < spec.count <= index or node in placement.current()
-        ]
+        # A surplus replica displaces none that may return.
+        kept = present[: spec.count or None]
         nodes = self._choose_replicas(queue, spec, placement.leader, kept, members, loads)
         nodes = self._fill_with_absent(spec, nodes, placement.replicas)
         if self._evacuation_at == 0:
@@ -802,11 +800,23 @@ class Placements:
         # A copy continues until the queue has recovered, in case a returning node fails again.
         nodes += [node for node in placement.replicas if node in members and node not in nodes]
         free = [node for node in members if node not in nodes and node not in self._nodes.stopping]
+        if any(self._is_expected(node) for node in nodes if node not in members):
+            return
         while free and len([node for node in nodes if node in members]) < required:
             fit = [node for node in free if self.may_lead(node)] or free
             nodes.append(min([self._rank(queue, node, nodes, loads) for node in fit])[-1])
             free.remove(nodes[-1])
             loads.replicas.add(queue, nodes[-1], 1)
+
+    def _is_expected(self, node: str) -> bool:
+        """Return whether an absent node has just stopped cleanly, or has yet to start."""
+        peer, now = self._nodes.election.neighbours.get(node), self._broker.now
+        due_at = self._absent_since.setdefault(node, now) + SURPLUS_DELAY_S
+        has_failed = peer is not None and peer.incarnation != 0 and node not in self._nodes.stopping
+        if has_failed or now >= due_at:
+            return False
+        self._next_replacement_at = min(self._next_replacement_at, due_at)
+        return True
 
     def _evacuate(self, queue: Queue, placement: Placement, nodes: list[str], loads: Loads) -> None:
         """Replace as many of the leaving mirrors in `nodes` as the queue needs (evacuation.py)."""

@@ -144,7 +144,8 @@ class Repairs:
             # must be compared, and that has nothing either, no message was ever confirmed.
             is_compared = required_in_sync(queue) > 1 and not is_async(queue)
             is_new = placement.term == 0 and len(placement.in_sync) >= WITNESS_NODES_MIN
-            is_sound = is_compared and is_new and not nodes.election.witnesses.has_journal_damage
+            is_lost = self._states.has_reported() or nodes.election.witnesses.has_journal_damage
+            is_sound = is_compared and is_new and not is_lost
             self._save(self._doubt(queue, UNVERIFIED if is_sound else DAMAGED))
         elif not self._states.has_reported():
             self._doubt_after_restart(queue)

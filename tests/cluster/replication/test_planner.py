@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.cluster.replication.catch_up import CatchUps
-from amqbroker.cluster.replication.planner import REPLACE_AFTER_S
+from amqbroker.cluster.replication.planner import REPLACE_AFTER_S, SURPLUS_DELAY_S
 from amqbroker.commands.handlers.cluster import refused_publishes_warning
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
@@ -241,9 +241,32 @@ def test_a_queue_confirms_within_seconds_after_two_of_five_nodes_die(kind, dead)
     cluster.advance(LEAVE_S + 2.0)
     confirmed(cluster, "e", range(3, 6))
     replicas, synced = placement_on(cluster, "e")
-    assert (len(replicas), len(synced)) == (3, 2)
+    assert (len(replicas), len(synced)) == (4, 2)
     if kind != "stream":
         assert contents(cluster, "e") == list(range(6))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_complete_surplus_replica_stays_only_if_an_absent_one_does_not_return(returns):
+    cluster = five_nodes()
+    stop_in_turn(cluster, "ac")
+    assert placement_on(cluster, "b") == ("abcd", "bd")
+    if returns:
+        start_in_turn(cluster, "ac")
+    else:
+        cluster.advance(REPLACE_AFTER_S)
+    assert placement_on(cluster, "b") == (("abc", "abc") if returns else ("bde", "bde"))
+
+
+def test_nodes_that_stop_cleanly_in_turn_cause_no_copy_at_once():
+    cluster = five_nodes()
+    for node in "ac":
+        cluster.stop_cleanly(node)
+        cluster.advance(1.0)
+    assert placement_on(cluster, "b") == ("abc", "b")
+    cluster.advance(SURPLUS_DELAY_S)
+    assert placement_on(cluster, "b") == ("abcd", "bd")
 
 
 def test_one_absent_replica_is_not_replaced_early():
