@@ -103,6 +103,7 @@ class QueueChanges(QueuesApi):
             self._node_loads.count(queue, -1)
             self._failover.apply_placement(queue, leader, placement)
             self._placements.forget_applied_decision(queue)
+            self._broker.dead_letters.placement_changed(queue)
             self._node_loads.count(queue, 1)
 
     def rules_changed(self, queue: Queue) -> None:

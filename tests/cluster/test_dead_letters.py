@@ -229,3 +229,17 @@ def test_a_publish_that_is_refused_again_after_a_reset_has_a_marked_dead_letter(
     cluster.advance(1.0)
     ch = channel(cluster, "a")
     assert [ch.must_get("dead").redelivered for _ in range(2)] == [False, True]
+
+
+@pytest.mark.long
+def test_a_drain_right_after_the_return_repeats_no_retained_dead_letter():
+    cluster = MemoryCluster()
+    with_two_dead_letters(cluster, "drop-head", stop_b_and_c)
+    cluster.nodes["b"].start()
+    cluster.until(
+        lambda: all(len(queue(cluster, "a", e).placement.in_sync) > 1 for e in ("q", "dead"))
+    )
+    cluster.drain("a")
+    cluster.advance(3.0)
+    ch = channel(cluster, "b")
+    assert (ch.get_bodies("dead"), ch.get_bodies("q")) == ([b"1", b"2"], [])

@@ -294,3 +294,17 @@ def test_a_queue_whose_replicas_have_all_missed_its_declaration_is_not_damaged()
     start_in_turn(cluster, [node for node in "abcde" if node not in replicas] + replicas[1:])
     confirmed(cluster, replicas[1], range(3))
     assert not any(has_logged(cluster, node, "damaged replica") for node in "abcde")
+
+
+@pytest.mark.long
+def test_queues_that_need_no_copy_do_not_reduce_the_share_of_a_short_one():
+    cluster = DefaultCluster(copies=1)
+    fill(cluster, "long", 60)
+    for number in range(20):
+        channel(cluster, "a").declare_queue(f"other{number}", durable=True)
+    declare(cluster, "b")
+    channel(cluster, "b").publish(bytes(100_000), key="q", properties=PERSISTENT)
+    measure(cluster, "a", 3_000_000)
+    set_policy(cluster.administered, "/", "p", "^q$", {"ha-mode": "all"})
+    cluster.advance(2.0)
+    assert in_sync(cluster) == "abc"

@@ -1,7 +1,8 @@
 """Hands a stopping node's publishes for a silent node to a running one, which parks them instead.
 
 These are the parked publishes (parked.py) that no publisher will resend, because they were
-confirmed or have no confirm. They leave in batches, each after the last has arrived.
+confirmed or have no confirm. They leave in batches, each after the last has arrived. To keep their
+order, all take the same way, even if the silent node returns or the heir begins to stop too.
 
 HANDED_PUBLISHES is a list of messages. Each has the ids of its queues, whether it is persistent,
 and then its address, header and body.
@@ -45,6 +46,7 @@ class HandedPublishes:
         self._batch: list[PendingPublish] = []
         self._link: PeerLink | None = None
         self._position: i64 = 0
+        self._heir = ""
         # The number of publishes that other nodes have taken.
         self.count = 0
 
@@ -57,22 +59,26 @@ class HandedPublishes:
         elif link is not None and self._nodes.connection_to(link.id) is link:
             return False
         self._batch, self._link = [], None
-        heirs = sorted([node for node in staying if self._may_inherit(node)])
+        heirs = [node for node in [self._heir, *sorted(staying)] if self._may_inherit(node)]
         if not heirs:
+            self._forwarding.handed_nodes.clear()
             return True
         self._batch = self._next_batch()
         if self._batch:
-            self._link, self._position = (
-                self._nodes.connections[heirs[0]],
-                self._broker.journal.position,
-            )
+            self._forwarding.handed_nodes.update({e.queue.leader: None for e in self._batch})
+            self._heir, self._position = heirs[0], self._broker.journal.position
+            self._link = self._nodes.connections[self._heir]
             self._link.send(protocol.HANDED_PUBLISHES, _encode(self._batch))
             self._link.send(protocol.STORAGE_ACK_REQUEST, b"")
-        return not self._batch and not self._forwarding.can_release()
+        if self._batch or self._forwarding.can_release():
+            return False
+        self._forwarding.handed_nodes.clear()
+        return True
 
     def _may_inherit(self, node: str) -> bool:
         nodes = self._nodes
         is_able = nodes.is_member(node) and nodes.release_of(node) >= FIRST_RELEASE
+        is_able = is_able and node not in self._forwarding.handed_nodes
         return is_able and nodes.is_up(node) and not self._statuses.status_of(node).memory_is_low
 
     def _next_batch(self) -> list[PendingPublish]:
@@ -89,7 +95,8 @@ class HandedPublishes:
         return batch
 
     def _is_back(self, queue: Queue) -> bool:
-        return self._nodes.is_member(queue.leader) and self._nodes.has_running_leader(queue)
+        is_back = self._nodes.is_member(queue.leader) and self._nodes.has_running_leader(queue)
+        return is_back and queue.leader not in self._forwarding.handed_nodes
 
     def on_handed_publishes(self, _node: str, unpacker: Unpacker) -> None:
         """Take over a batch. Raises PacketError."""

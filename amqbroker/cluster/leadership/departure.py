@@ -70,8 +70,9 @@ class Departure:
         self._handovers = handovers
         self._stage = RUNNING
         self._peer_stages: dict[str, int] = {}
-        # The peers that have stopped without any kept publishes.
-        self._emptied_peers: dict[str, None] = {}
+        # Whether each peer that has left has always done so without any kept publishes.
+        self._emptied_peers: dict[str, bool] = {}
+        self._incarnations: dict[str, int] = {}
         # The two steps of `_flush`, or 0 before each: the journal position that must become
         # durable, and the position of the request that all peers must then acknowledge.
         self._flush_position: i64 = 0
@@ -99,19 +100,30 @@ class Departure:
 
     def on_stopping(self, node: str, unpacker: Unpacker) -> None:
         self._peer_stages[node] = int(unpacker.number())
-        if self._peer_stages[node] == FLUSHED and unpacker.has_more() and unpacker.number():
-            self._emptied_peers[node] = None
+        if self._peer_stages[node] == FLUSHED:
+            is_empty = unpacker.has_more() and unpacker.number() != 0
+            self._emptied_peers[node] = is_empty and self._emptied_peers.get(node, True)
         self._update_stopping()
 
     def on_kept_query(self, node: str, _unpacker: Unpacker) -> None:
+        self._report_nothing_kept(node)
+
+    def _report_nothing_kept(self, node: str) -> None:
         if self._nodes.is_member(node) and not self._forwarding.has_kept(node):
             packer = Packer()
-            for each in self._emptied_peers:
-                packer.text(each)
+            for each, is_empty in self._emptied_peers.items():
+                if is_empty and (self._nodes.is_up(each) or self._peer_stages.get(each) == FLUSHED):
+                    packer.text(each)
             self._nodes.send(node, protocol.NOTHING_KEPT, packer.take())
 
     def connection_established(self, node: str) -> None:
-        self._emptied_peers.pop(node, None)
+        incarnation = self._nodes.election.neighbours[node].incarnation
+        has_restarted = self._incarnations.get(node, incarnation) != incarnation
+        self._incarnations[node] = incarnation
+        if not self._nodes.awaited:
+            self._emptied_peers.pop(node, None)
+        elif has_restarted and self._peer_stages.get(node) != FLUSHED:
+            self._emptied_peers[node] = False
         self._peer_stages.pop(node, None)
         self._update_stopping()
         self._request_position = 0
@@ -164,6 +176,9 @@ class Departure:
         is_empty = not any(map(self._forwarding.has_kept, self._nodes.election.neighbours))
         for connection in self._nodes.connections.values():
             connection.send(protocol.STOPPING, pack_integers(stage, i64(is_empty)))
+            if stage == FLUSHED:
+                # A node that has just returned would ask again too late.
+                self._report_nothing_kept(connection.id)
 
     def _update_stopping(self) -> None:
         """List the nodes that must not become leaders.

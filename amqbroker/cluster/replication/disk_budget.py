@@ -8,8 +8,8 @@ as they leave free above `disk.free_limit`. That depends only on the disk's cont
 restart nor a change of leaders grants more. The leader keeps asking, so a copy begins once there is
 room.
 
-Short queues need not wait behind long ones: a copy also fits if that much for every queue would
-take at most a tenth of the free space.
+Short queues need not wait behind long ones: a copy also fits if that much for every replica that
+this node lacks would take at most a tenth of the free space.
 
 A replica that moves, or replaces a lost one, may take nearly all the free space, because publishes
 may depend on it. It too waits rather than raise the alarm.
@@ -83,6 +83,8 @@ class DiskBudget:
         # The size of the copies that the last measurement of free space may not include.
         self._reserved_bytes = 0
         self._stored_bytes = 0
+        # The replicas that this node lacked at that time, and the requests since.
+        self._lacking_ids: set[int] = set()
         self._measurement_count = -1
         # The ids of the queues whose replicas wait for space.
         self.waiting_queues: dict[int, None] = {}
@@ -99,7 +101,8 @@ class DiskBudget:
         missing = size + free // RESERVE_DIVISOR - free if size > 0 else 0
         if _is_growing(self._broker, queue):
             missing = self._stored_bytes + self._reserved_bytes + 2 * size - free
-        is_short = size * len(self._broker.queues_by_id) * SHORT_QUEUES_DIVISOR <= free
+        self._lacking_ids.add(queue.id)
+        is_short = size * len(self._lacking_ids) * SHORT_QUEUES_DIVISOR <= free
         is_measured = alarms.disk_free_bytes > 0 or alarms.is_disk_low_or_full()
         if is_measured and missing > 0 and not is_short:
             self.waiting_queues[queue.id] = None
@@ -123,8 +126,17 @@ class DiskBudget:
         if count != self._measurement_count:
             self._measurement_count = count
             self._reserved_bytes = sum(self._running.values())
+            self._lacking_ids = {
+                key for key, e in self._broker.queues_by_id.items() if self._lacks(e)
+            }
             self._stored_bytes = sum([int(each.size) for each in journal.files_by_number.values()])
             self._stored_bytes += sum([int(each.size) for each in journal.segments.in_use.values()])
+
+    def _lacks(self, queue: Queue) -> bool:
+        placement, cluster = queue.placement, self._broker.cluster
+        if placement is None or cluster is None:
+            return False
+        return cluster.node_id in placement.replicas and cluster.node_id not in placement.current()
 
     def _warn(self, queue: Queue, missing: int) -> None:
         if queue.vhost is not None and self._throttle.admit(self._broker.now):

@@ -99,8 +99,8 @@ RETRY_INTERVAL_S: Final = 1.0
 CAPACITY_REQUEST_MAX: Final = 256
 # The value of `PendingDeadLetter.position` once the entry has left its source queue.
 REMOVED: Final = -1
-# The values of `OutgoingLetter.stored_term` if the original is not retained, and if the copy is
-# in flight, and so reaches any new leader.
+# The values of `OutgoingLetter.stored_term` if the original is not retained, and if any new
+# leader will have the copy, because that is replicated or still in flight.
 NO_TERM: Final = -1
 ANY_TERM: Final = -2
 # The delay between a change of the waiting dead letters and the saving of their checkpoint.
@@ -357,6 +357,15 @@ class DeadLettering(TimerTarget):
             self._request_checkpoint(queue)
         self._review_blocked(queue)
 
+    def placement_changed(self, target: Queue) -> None:
+        """Note that a target has enough replicas again, before a handover can end its term."""
+        cluster, letters = self._broker.cluster, self._retained_letters.get(target.id)
+        if letters and cluster is not None and cluster.accepts_publishes(target):
+            self.should_retry = True
+            for letter in letters:
+                if letter.stored_term == _term_of(target):
+                    letter.stored_term = ANY_TERM
+
     def queue_deleted(self, queue: Queue) -> int:
         """Drop the waiting dead letters of a queue that is being deleted, and return their number.
         Without `at-least-once`, those that have a target are still routed.
@@ -597,13 +606,19 @@ class DeadLettering(TimerTarget):
             if letter.pending.queue.id in checkpoints:
                 awaited = blocked.setdefault(letter.pending, [])
                 # A planned end must not repeat the copy of a retained original, as a crash does.
-                if letter.pending.queue is not ending or letter.stored_term < 0:
+                if letter.pending.queue is not ending or not self._is_stored(letter):
                     awaited.append(letter.target)
         for pending, awaited in blocked.items():
             self._record_progress(pending, awaited, checkpoints[pending.queue.id])
         for queue_id, queue in queues.items():
             if not queue.deleted:
                 store_record(queue, checkpoints[queue_id].encode())
+
+    def _is_stored(self, letter: OutgoingLetter) -> bool:
+        cluster = self._broker.cluster
+        if cluster is None or letter.stored_term == NO_TERM:
+            return False
+        return not cluster.has_delayed_letters(letter.target)
 
     def save_waiting(self, queue: Queue) -> None:
         """Save a queue's waiting dead letters, because this node is about to stop serving it.

@@ -118,3 +118,39 @@ def test_without_a_node_that_can_take_them_the_loss_is_logged_and_subscribers_ar
     wake(cluster)
     cluster.advance(8.0)
     assert seen(subscriber) == [320]
+
+
+@needs_interpreted
+@pytest.mark.parametrize("midway", ["the node returns", "the heir stops"])
+def test_all_batches_take_the_same_way(midway, monkeypatch):
+    cluster = MemoryCluster("dbca", "c")
+    monkeypatch.setattr(handed_publishes, "BATCH_COUNT_MAX", 1)
+    subscriber = subscribe(cluster, exclusive=True)
+    pause(cluster)
+    bodies = broadcast(cluster, 6)
+    for _ in range(2):
+        assert not broker(cluster, "c").cluster.handed_publishes.advance(["a", "d"])
+        cluster.run()
+    if midway == "the node returns":
+        wake(cluster)
+    cluster.stop_cleanly(*("c" if midway == "the node returns" else "ac"))
+    wake(cluster)
+    cluster.advance(3.0)
+    assert seen(subscriber) == bodies
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_restart_closes_subscribers_only_after_a_crash(cluster, crashes):
+    subscriber = subscribe(cluster, exclusive=True)
+    pause(cluster)
+    bodies = broadcast(cluster)
+    if crashes:
+        cluster.nodes["c"].stop()
+        cluster.nodes["c"].start()
+        cluster.advance(2.0)
+    stop(cluster, "c")
+    cluster.nodes["c"].start()
+    cluster.advance(2.0)
+    wake(cluster)
+    cluster.advance(3.0)
+    assert seen(subscriber) == ([320] if crashes else bodies)
