@@ -166,13 +166,17 @@ class ClusterCommands:
 
     def _leaderless_warnings(self) -> list[str]:
         """Name the durable queues that have no leader, and the nodes that they wait for."""
-        components, nodes = self._components, self._components.nodes
-        by_nodes: dict[tuple[str, ...], list[Queue]] = {}
+        nodes, succession = self._components.nodes, self._components.placements.succession
+        groups: dict[tuple[tuple[str, ...], str], list[Queue]] = {}
         for queue in self._runner.node.broker.queues_by_id.values() if nodes.is_ready else []:
-            if queue.durable and not components.can_have_leader(queue):
-                absent = [nodes.name_of(e) for e in nodes.holders(queue) if not nodes.is_up(e)]
-                by_nodes.setdefault(tuple(sorted(absent)), []).append(queue)
-        return [_describe_leaderless(queues, list(names)) for names, queues in by_nodes.items()]
+            if queue.durable and not nodes.has_running_leader(queue):
+                placement = queue.placement and nodes.without_bypassed(queue.placement)
+                sources = placement.sources() if placement else [queue.leader]
+                absent = sorted([nodes.name_of(e) for e in sources if not nodes.is_up(e)])
+                running = succession.running_replicas(placement) if placement else []
+                heir = min(map(nodes.name_of, running), default="")
+                groups.setdefault((tuple(absent), heir), []).append(queue)
+        return [_describe_leaderless(queues, *key) for key, queues in groups.items()]
 
     def _is_coordinator_available(self) -> bool:
         return self._coordination.is_available() and not self._cluster.election.is_stuck
@@ -493,17 +497,15 @@ class ClusterCommands:
         return all(nodes.is_member(node) and states.has_reported(node) for node in running)
 
 
-def _describe_leaderless(queues: list[Queue], absent: list[str]) -> str:
+def _describe_leaderless(queues: list[Queue], absent: tuple[str, ...], heir: str) -> str:
+    """`heir` is a running node with a replica of these queues, or ""."""
     subject = "1 queue has" if len(queues) == 1 else f"{len(queues)} queues have"
     text = f"{subject} no leader, and cannot be used: {format_queue_names(queues)}"
     if not absent:
-        return f"{text}. The controller's log has the reason"
+        return f"{text}. If that lasts, the controller's log has the reason"
     text += ". Start or reconnect node " + " or ".join([f"'{name}'" for name in absent])
-    if any(each.placement is not None and len(each.placement.replicas) > 1 for each in queues):
-        text += (
-            ". If no such node can return, start all others and run `amqbroker ctl let_lead NODE`"
-        )
-    return text
+    advice = f". If none can return, start all others and run `amqbroker ctl let_lead {heir}`"
+    return text + advice if heir else text
 
 
 def _replica_nodes(queues: list[Queue]) -> set[str]:

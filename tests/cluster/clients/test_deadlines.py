@@ -103,7 +103,7 @@ def test_requests_wait_for_a_leader_until_the_absence_timeout(outage, ends_in_ti
         cluster.advance(DEADLINE_S - TIMEOUT_S + 10.5)
         clients += [request(cluster, node) for node in nodes for request in requests]
         cluster.advance(1.0)
-        assert list(map(seen, clients)) == [[Basic.Nack], [406], [404]] * 2 * len(nodes)
+        assert list(map(seen, clients)) == [[Basic.Nack], [406], [320]] * 2 * len(nodes)
     heal()
     cluster.advance(6.0)
     expected = [b"unconfirmed"]
