@@ -367,3 +367,14 @@ def test_a_leader_that_learns_of_its_new_queue_from_a_snapshot_is_not_damaged():
     ch.expect(Queue.DeclareOk)
     assert queue(cluster, "c").leader == "c"
     assert not has_logged(cluster, "c", "damaged replica")
+
+
+def test_a_new_controller_replicates_the_deletion_of_a_queue_whose_owner_has_left():
+    cluster = MemoryCluster()
+    ch = channel(cluster, "b")
+    cluster.late = {("c", "a")}
+    ch.send(Queue.Declare(queue="q", exclusive=True))
+    ch.peer.drop()
+    cluster.run()
+    replace_controller(cluster)
+    assert [node for node in "abc" if broker(cluster, node).vhosts["/"].queues] == []
