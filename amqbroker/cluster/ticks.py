@@ -122,6 +122,9 @@ class Ticker(TimerTarget):
 
 def review_absences(broker: Broker, components: ClusterComponents) -> None:
     """End whatever has waited for the nodes that are now gone."""
+    if components.nodes.is_ready and not components.absences.has_inherited:
+        owners = {each.leader for each in broker.queues_by_id.values() if each.ends_with_node()}
+        components.absences.inherit(owners, broker.now)
     for node in components.absences.review(broker.now):
         components.fates.node_gone(node)
         components.forwarding.node_gone()

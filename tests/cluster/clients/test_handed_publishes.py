@@ -154,3 +154,19 @@ def test_a_restart_closes_subscribers_only_after_a_crash(cluster, crashes):
     wake(cluster)
     cluster.advance(3.0)
     assert seen(subscriber) == ([320] if crashes else bodies)
+
+
+def test_they_outlast_a_rolling_restart_of_both_other_nodes(cluster):
+    ch = channel(cluster, "b")
+    ch.declare_queue("q")
+    ch.bind("q", "amq.fanout", "")
+    pause(cluster)
+    bodies = broadcast(cluster)
+    for name in "ca":
+        stop(cluster, name)
+        cluster.advance(1.0)
+        cluster.nodes[name].start()
+        cluster.advance(2.0)
+    wake(cluster)
+    cluster.advance(3.0)
+    assert ch.get_bodies("q") == bodies
