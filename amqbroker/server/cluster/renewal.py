@@ -27,10 +27,10 @@ def renewal_refusal(
         elif own.is_serving:
             continue
         elif each.report is not None:
-            if each.report.definitions_version > own.definitions_version and not is_restored:
-                return f"node '{member.name}' has newer definitions: run renew_cluster there"
             if recency(each.report) > recency(own):
                 risks.append(f"node '{member.name}' has newer definitions")
+                if not is_restored:
+                    return f"{risks[-1]}: run renew_cluster there"
         elif member.id in register.members and not is_restored:
             risks.append(f"node '{member.name}' may have run for longer ({each.error})")
     if force or not risks:
