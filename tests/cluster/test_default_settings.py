@@ -22,6 +22,7 @@ from tests.support.cluster.disk_faults import (
     stop_in_turn,
 )
 from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 
 LIMIT = 1_000_000
@@ -172,6 +173,7 @@ def test_a_replica_counts_towards_the_default_minimum_once_it_has_been_in_sync()
     assert not is_confirmed(cluster)
 
 
+@needs_interpreted
 def test_nothing_is_confirmed_without_a_replica_that_an_older_controller_made_eligible(monkeypatch):
     cluster = with_waiting_replica()
     with monkeypatch.context() as patch:

@@ -20,6 +20,7 @@ from tests.support.cluster.disk_faults import (
 )
 from tests.support.cluster.memory import ClusterNode, MemoryCluster
 from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 
 
@@ -276,6 +277,7 @@ def test_one_absent_replica_is_not_replaced_early():
 
 
 @pytest.mark.parametrize("returning", ["ac", "ca"])
+@needs_interpreted
 def test_absent_replicas_that_return_during_the_copy_keep_their_places(monkeypatch, returning):
     cluster = five_nodes()
     stall_copies(monkeypatch, "d")
@@ -288,6 +290,7 @@ def test_absent_replicas_that_return_during_the_copy_keep_their_places(monkeypat
     assert placement_on(cluster, "b") == ("abc", "abc")
 
 
+@needs_interpreted
 def test_a_surplus_replica_whose_node_dies_is_replaced_too(monkeypatch):
     cluster = five_nodes()
     stall_copies(monkeypatch, "d")
@@ -295,6 +298,7 @@ def test_a_surplus_replica_whose_node_dies_is_replaced_too(monkeypatch):
     assert placement_on(cluster, "b")[1] == "be"
 
 
+@needs_interpreted
 def test_the_last_sources_outlast_a_copy_from_a_disk_that_then_fails(monkeypatch):
     cluster = five_nodes()
     stall_copies(monkeypatch, "d")
