@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, final
 
-from amqbroker.cluster.clients.outgoing import OVERDUE_S
+from amqbroker.cluster.clients.outgoing import OVERDUE_S, PublishBuffer
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
@@ -46,7 +46,7 @@ class Deadlines:
         # The waits of channels, while this node's position does not advance.
         self._waiting_since: dict[Wait, float] = {}
 
-    def tick(self, last_number: int) -> bool:
+    def tick(self, buffers: dict[str, PublishBuffer], last_number: int) -> bool:
         """End the overdue commands, and return whether the publishes are due for a check."""
         nodes, now, checks = self._nodes, self._now(), self._checks
         if not nodes.is_ready:
@@ -64,6 +64,11 @@ class Deadlines:
         checks.append((now, last_number, self._broker.journal.synced_position))
         while now - checks[0][0] >= self._timeout_s():
             _, self.overdue_number, self.overdue_position = checks.popleft()
+        numbers = [int(each.publishes[0].number) for each in buffers.values() if each.publishes]
+        oldest = min(numbers, default=last_number + 1)
+        while len(checks) > 3 and checks[0][1] < oldest and self._broker.is_durable(checks[0][2]):
+            # Every request up to that check has its answer.
+            checks.popleft()
         # Replies are late if those of the check before the last are still due.
         is_late = len(checks) > 2 and not self._broker.is_durable(checks[-3][2])
         earlier, self._waiting_since = self._waiting_since, {}
