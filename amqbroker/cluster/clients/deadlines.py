@@ -1,4 +1,4 @@
-"""Applies the absence timeout to the requests that no removal of a node would answer.
+"""Times out the requests that wait for a leader, for replicas or for ZooKeeper.
 
 A queue is *stalled* if some member has its messages, but this node has reached no leader for a
 while: ZooKeeper is down during a partition, or the restarted replicas wait for a witness
@@ -83,7 +83,7 @@ class Deadlines:
         if confirms and self._broker.confirmable_position() < oldest <= self.overdue_position:
             confirms.nack_pending(client.output, channel.number)
             client.mark_output()
-        # A forwarded command is timed by the node that runs it.
+        # The node that runs a forwarded command enforces its timeout.
         if wait is not None and not isinstance(wait, RemoteCommand):
             since = self._waiting_since[wait] = earlier.get(wait, since)
             if self._now() - since >= self._timeout_s() and not client.is_closing():

@@ -8,8 +8,8 @@ as they leave free above `disk.free_limit`. That depends only on the disk's cont
 restart nor a change of leaders grants more. The leader keeps asking, so a copy begins once there is
 room.
 
-Short queues need not wait behind long ones: a copy also fits if that much for every replica that
-this node lacks would take at most a tenth of the free space.
+Short queues need not wait behind long ones: the replicas that this node lacks share a tenth of the
+free space equally, and a copy also fits if it is within its share.
 
 A replica that moves, or replaces a lost one, may take nearly all the free space, because publishes
 may depend on it. It too waits rather than raise the alarm.
