@@ -160,7 +160,7 @@ def read_options(argv: Sequence[str]) -> argparse.Namespace:
     add("-u", "--username", default="guest")
     add("-p", "--password", default="guest")
     add("-U", "--base-uri", help="such as https://host:15671/prefix")
-    add("-q", "--quiet", action="store_true", help="suppress success messages")
+    add("-q", "--quiet", action="store_true", help="omit success messages; print bare tsv values")
     add("-s", "--ssl", action="store_true")
     add("--ssl-key-file")
     add("--ssl-cert-file")
@@ -255,7 +255,7 @@ class Broker:
 def _error_reason(data: str) -> str:
     try:
         return str(json.loads(data)["reason"])
-    except ValueError, KeyError, TypeError:
+    except (ValueError, KeyError, TypeError):
         return data
 
 
@@ -351,7 +351,9 @@ class Commands:
             echo(" ".join(row[0] for row in cells))
         elif form == "tsv":
             values = [[_lookup(row, column) for column in columns] for row in rows]
-            echo("\n".join("\t".join(map(_tsv_cell, line)) for line in [columns, *values]))
+            is_quiet = self.options.quiet
+            for line in values if is_quiet else [list(columns), *values]:
+                echo("\t".join(_tsv_cell(value, is_quiet) for value in line))
         elif form == "kvp":
             for row in cells:
                 echo(" ".join(f'{name}="{cell}"' for name, cell in zip(columns, row, strict=True)))
@@ -466,7 +468,7 @@ class Commands:
         for each in found if is_removed and self.options.format == "tsv" else ():
             if (
                 each["payload_encoding"] == "string"
-                and _tsv_cell(each["payload"]) != each["payload"]
+                and _tsv_cell(each["payload"], self.options.quiet) != each["payload"]
             ):
                 each["payload"] = base64.b64encode(each["payload"].encode()).decode()
                 each["payload_encoding"] = "base64"
@@ -548,9 +550,14 @@ def _shown_cell(value: object) -> str:
     return _for_terminal(_format_cell(value), sys.stdout, kept="")
 
 
-def _tsv_cell(value: object) -> str:
-    """Format a cell without separators, and so that a spreadsheet does not evaluate it."""
+def _tsv_cell(value: object, is_quiet: bool) -> str:
+    """Format a cell without separators, and so that a spreadsheet does not evaluate it.
+
+    Shell loops read the output of --quiet, so its cells are those of RabbitMQ's script.
+    """
     cell = re.sub(r"[\t\n\r]", " ", _format_cell(value))
+    if is_quiet:
+        return str(value) if isinstance(value, bool) else cell
     is_formula = not isinstance(value, int | float) and re.match(r'[" ]*[-=+@]', cell)
     return f"'{cell}" if is_formula else cell
 
