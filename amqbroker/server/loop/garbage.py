@@ -24,6 +24,8 @@ YOUNG_OBJECTS_MAX: Final = 4_000
 # Every third collection examines the oldest generation.
 GC_THRESHOLDS: Final = (YOUNG_OBJECTS_MAX, 0, 0)
 OLDEST: Final = 2
+# Such a collector reports each automatic collection as one of generation 1, even if it skips it.
+IS_INCREMENTAL: Final = sys.version_info < (3, 14, 5)
 # Fewer survivors than this are not frozen, so that a small broker always finds all its garbage.
 SURVIVORS_MAX: Final = 10_000
 # A few objects can be expensive too, such as a list of a million entries. A collection therefore
@@ -135,13 +137,13 @@ class Collector:
         self._grown_count = 0
 
 
-def count_unfrozen_objects() -> int:
-    """Return the number of tracked objects that are not frozen.
+def count_unfrozen_objects(generation: int | None = None) -> int:
+    """Return the number of tracked objects that are not frozen, in one generation or in all.
 
     A thread fails if a list refers to the tuple that it is building. No bytecode may therefore run
     while the list of objects exists, because the interpreter could switch threads there.
     """
-    return next(map(len, map(gc.get_objects, [None])))
+    return next(map(len, map(gc.get_objects, [generation])))
 
 
 def young_object_sizes() -> list[int]:
@@ -159,8 +161,13 @@ def young_object_sizes() -> list[int]:
 
 def freeze_survivors(phase: str, details: dict[str, int]) -> None:
     """Freeze the oldest generation if it is large after a collection. A `gc.callbacks` callback."""
-    is_after_oldest = phase == "stop" and details["generation"] == OLDEST
-    if is_after_oldest and count_unfrozen_objects() > SURVIVORS_MAX:
+    if phase != "stop":
+        return
+    is_examined = details["generation"] == OLDEST
+    if IS_INCREMENTAL and details["generation"] == 1:
+        # A skipped collection leaves the young objects, whose garbage must not be frozen.
+        is_examined = count_unfrozen_objects(0) < YOUNG_OBJECTS_MAX // 10
+    if is_examined and count_unfrozen_objects() > SURVIVORS_MAX:
         gc.freeze()
 
 

@@ -40,6 +40,15 @@ def test_collections_stay_small_while_the_heap_grows(examined):
     assert 0 < max(examined) <= EXAMINED_MAX < len(heap)
 
 
+def test_garbage_that_accompanies_growth_is_not_frozen(examined):
+    heap, frozen_before = [], gc.get_freeze_count()
+    for _ in range(4 * EXAMINED_MAX):
+        heap.append([])
+        cycle = []
+        cycle.append(cycle)
+    assert len(heap) // 2 < gc.get_freeze_count() - frozen_before < len(heap) + 1000
+
+
 def test_objects_that_replace_others_do_not_accumulate_in_the_youngest_generation(examined):
     heap = [{0: []} for _ in range(3 * EXAMINED_MAX)]
     examined.clear()
