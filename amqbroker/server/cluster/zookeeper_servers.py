@@ -38,11 +38,18 @@ class Server(NamedTuple):
         return str(Listener(self.host, self.port))
 
     def is_local(self) -> bool:
-        """Return whether the address belongs to this machine."""
+        """Return whether the address belongs to this machine.
+
+        With `ip_nonlocal_bind`, any address can be bound, so this also asks for a route, which
+        sends nothing. IPv4 has no route from a foreign address. IPv6 has, but chooses the
+        destination as the source if that is local, which IPv4 does not for a secondary address.
+        """
         family = socket.AF_INET6 if ":" in self.address else socket.AF_INET
-        with suppress(OSError), socket.socket(family) as probe:
-            probe.bind((self.address, 0))
-            return True
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            if family == socket.AF_INET:
+                probe.bind((self.address, 0))
+            probe.connect((self.address, self.port))
+            return bool(probe.getsockname()[0] == probe.getpeername()[0])
         return False
 
 
