@@ -80,6 +80,9 @@ def import_base(directory: Path) -> None:
         *("micromamba", "create", "-y", "-q", "--override-channels", "-c", "conda-forge"),
         *("-p", root / "opt/python", "--relocate-prefix", "/opt/python", "python=3.14"),
     )
+    # The real image has no bytecode.
+    for cache in list(root.glob("opt/python/lib/python3.14/**/__pycache__")):
+        shutil.rmtree(cache)
     for name in ("pip", "python", "python3", "python3.14"):
         (root / "usr/local/bin" / name).symlink_to(f"/opt/python/bin/{name}")
     shutil.copytree("/etc/apt/apt.conf.d", root / "etc/apt/apt.conf.d", dirs_exist_ok=True)
