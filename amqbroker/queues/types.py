@@ -51,6 +51,7 @@ class QueueType:
         stores_transient: bool = False,
         counts_deliveries: bool = False,
         delivers_after_commit: bool = False,
+        obeys_delivery_time: bool = False,
         retains_messages: bool = False,
         has_offsets: bool = False,
         has_independent_consumers: bool = False,
@@ -80,6 +81,8 @@ class QueueType:
         # Whether a replicated queue delivers a message only once its in-sync replicas have stored
         # it.
         self.delivers_after_commit = delivers_after_commit
+        # Whether the header `x-opt-delivery-time` schedules a message (waiting/schedule.py).
+        self.obeys_delivery_time = obeys_delivery_time
         # Whether consumed messages stay in the queue. Its size limit is then a retention limit,
         # which a policy may also raise.
         self.retains_messages = retains_messages
@@ -242,6 +245,7 @@ QUORUM_TYPE: Final[QueueType] = _QuorumType(
     stores_transient=True,
     counts_deliveries=True,
     delivers_after_commit=True,
+    obeys_delivery_time=True,
     prefers_policy=True,
     has_members=True,
 )

@@ -511,7 +511,7 @@ class Broker:
         source, target = letter.source, self.queues.get(letter.key)
         target = target if target and target.is_bound else None
         if not (
-            source.rules.has_groups or source.rules.counts_returns or source.rules.has_schedule
+            source.rules.has_groups or source.rules.counts_returns or source.may_have_schedule()
         ):
             own = (each for each in new if each.source is source)
             first = next(each for each in own if not self._may_overtake(letter, each))

@@ -3,6 +3,7 @@ on."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
+from math import ceil
 from functools import partial, wraps
 
 from pamqp import frame
@@ -256,6 +257,7 @@ def draw_content(run):
     if rules.SCHEDULE in run.features and run.chance(0.5):
         content = replace(content, not_before=run.model.now + choice(run.countdowns_ms))
         content = replace(content, is_task=run.has_tasks and int(content.body[:4]) % 2 == 0)
+        content = replace(content, has_delivery_time=run.has_delivery_times and run.chance(0.8))
     is_doubtful = content.id in run.model.doubtful_ids or content.link_id in run.model.doubtful_ids
     return replace(content, id=None, link_id=None) if is_doubtful else content
 
@@ -268,7 +270,10 @@ def send_message(run, channel, method, content):
     headers |= {key: WIDE_SEVEN for key, value in headers.items() if value == 7 and run.chance(0.5)}
     if content.not_before is not None:
         seconds = WALL_AT_ZERO + run.node.now + (content.not_before - run.model.now) / 1000
-        headers[rules.TIME_HEADER] = datetime.fromtimestamp(seconds, UTC).isoformat()
+        if content.has_delivery_time:
+            headers[rules.DELIVERY_TIME_HEADER] = ceil(seconds * 1000)
+        else:
+            headers[rules.TIME_HEADER] = datetime.fromtimestamp(seconds, UTC).isoformat()
     if content.is_task:
         headers.update(task="t", lang="py")
     if content.link_id:

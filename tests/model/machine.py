@@ -31,6 +31,8 @@ RATE_REMAINDERS = (3, 6)
 LONG_RETRY_REMAINDERS = (7, 10)
 # These remainders by 13 add scheduled messages.
 SCHEDULE_REMAINDERS = (4, 11)
+# With these, most of them have the header that only quorum queues obey.
+DELIVERY_TIME_REMAINDERS = (6, 8)
 # So do these remainders by 17, with limits, and with half of the messages as Celery tasks.
 TASK_REMAINDERS = (0, 5, 9)
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
@@ -126,6 +128,9 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, qu
             _add_tasks(run, "length", "ttl")
         elif seed % 13 in SCHEDULE_REMAINDERS:
             run.features.append(SCHEDULE)
+        elif seed % 13 in DELIVERY_TIME_REMAINDERS:
+            run.has_delivery_times = True
+            run.features += [SCHEDULE, "quorum", "quorum"]
         if SCHEDULE in run.features:
             weights = weights | SEARCH_WEIGHTS | {operators.restart: 2 * weights[operators.restart]}
     run.is_quick = quick

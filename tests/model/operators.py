@@ -140,6 +140,9 @@ def make_quorum(run, queue):
     # A policy may suit only one type, and a quorum queue does not dead-letter what it refuses.
     if run.model.policies or run.model.operator_policies or queue.rules.buries_refused:
         return
+    # These would be scheduled only once they reach the head.
+    if any(message.content.has_delivery_time for message in queue.messages):
+        return
     run.ctl("change_queue", name=queue.name, arguments={"x-queue-type": "quorum"})
     queue.history.append(after)
     run.model.update_rules()

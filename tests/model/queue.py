@@ -40,6 +40,7 @@ class Content:
     priority: int | None = 0
     ttl: float = UNLIMITED
     not_before: int | None = None  # the time in its header
+    has_delivery_time: bool = False  # that header is `x-opt-delivery-time`
     is_task: bool = False  # Celery has sent it
     group: object = None
     id: object = None
@@ -160,6 +161,7 @@ class Queue:
     consumers: list = field(default_factory=list)
     active: object = None  # the single active consumer
     had_consumer: bool = False
+    has_scheduled: bool = False
     buckets: Buckets = field(default_factory=Buckets)
     group_buckets: Buckets = field(default_factory=Buckets)
     # For each group's first deliverable message: how often each other group was served instead.
@@ -326,8 +328,12 @@ class Queue:
         waiting = [message.content for message in self.counted()]
         return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
 
+    def may_have_schedule(self):
+        return self.rules.has_schedule or self.has_scheduled
+
     def schedules(self, content):
-        return self.rules.has_schedule and (content.not_before or 0) > self.broker.now
+        obeys = self.rules.is_quorum if content.has_delivery_time else self.rules.has_schedule
+        return obeys and (content.not_before or 0) > self.broker.now
 
     def refuses_commit(self, contents, taken=0):
         """Return whether one of a commit's messages finds the queue full, if consumers take the
@@ -382,7 +388,7 @@ class Queue:
         """Enqueue a message regardless of deduplication and limits."""
         message = self._insert(content)
         if self.schedules(content):
-            message.state = SCHEDULED
+            message.state, self.has_scheduled = SCHEDULED, True
             # The queue's TTL starts when the message is due, and its own when it arrives.
             own_deadline = self.broker.now + content.ttl
             message.expires_at = min(own_deadline, content.not_before + self.rules.ttl)
@@ -636,7 +642,7 @@ class Queue:
     def expire_delayed(self):
         """Expire delayed messages, wherever they are in the queue."""
         for message in filter(self.has_expired, self.having(DELAYED)):
-            may_be_unread = self.broker.pages and self.rules.has_schedule and message.is_recovered
+            may_be_unread = self.broker.pages and self.may_have_schedule() and message.is_recovered
             if may_be_unread and self.broker.order.deviates():
                 # Its header could extend its deadline, so the node reads it at the head.
                 self.put_back([message])

@@ -28,7 +28,7 @@ class Run(Driver):
 
     witness_arguments = (("x-queue-type", "classic"),)
     is_quick = False  # whether to skip the passive declares of unchanged queues
-    has_tasks = False
+    has_tasks = has_delivery_times = False
     wrong_acks = 0
     lost_auto_acks = 0  # the auto-ack consumers whose connections were lost
     countdowns_ms = (-80, 120, 320, 1520, 9020)

@@ -18,7 +18,7 @@ from tests.sim.republishing import Republishing
 from tests.sim.retries import Retries
 from tests.sim.returning_clients import ReturningClients
 from tests.sim.revocations import Revocations
-from tests.sim.schedules import Schedules
+from tests.sim.schedules import DeliveryTimes, Schedules
 from tests.sim.sharing_workers import SharingWorkers
 from tests.sim.slow_links import SlowLinks
 from tests.sim.small_disks import SmallDisks
@@ -32,6 +32,7 @@ PARTS = {
     "changed-queues": ChangedQueues,
     "conditional-deletions": ConditionalDeletions,
     "dead-letters": DeadLetters,
+    "delivery-times": DeliveryTimes,
     "firewalls": Firewalls,
     "frozen": FrozenProcesses,
     "full-disks": FullDisks,

@@ -247,7 +247,7 @@ def _pack_commit_part(packer: Packer, part: CommitPart) -> None:
     packer.number(len(part.messages))
     for message in part.messages:
         packer.number(len(message.body))
-        packer.blob(message.header if reads_headers else b"")
+        packer.blob(message.header if reads_headers or queue.has_delivery_time(message) else b"")
 
 
 def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:

@@ -124,6 +124,8 @@ def _has_expired(queue: Queue, message: Message, age_ms: int) -> bool:
     """Return whether a queue would have dropped a message, had it arrived `age_ms` ago."""
     if queue.rules.dead_letter_exchange is not None or queue.schedule is not None:
         return False
+    if queue.has_delivery_time(message):
+        return False
     own_ms, queue_ms = int(expiration_ms(message.header)), int(queue.rules.message_ttl_ms)
     return 0 <= own_ms < age_ms or 0 <= queue_ms < age_ms
 

@@ -181,8 +181,9 @@ class QueueProgress:
             return f"its end cannot be found: {self.end.error}"
         if source.waiting_retries:
             count = format_count(source.waiting_retries, "message")
-            remedy = "retry_now releases them" if source.ledger else "run this command again later"
-            return f"{count} waiting for a retry: {remedy}"
+            if source.ledger:
+                return f"{count} waiting for a retry: retry_now releases them"
+            return f"{count} waiting for a retry or a delivery time: run this command again later"
         if source.scheduled:
             count = format_count(source.scheduled, "message")
             return f"{count} scheduled for later: deliver_now releases them"

@@ -31,6 +31,7 @@ from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
+from amqbroker.queues.waiting.schedule import expect_delivery_time, is_scheduled
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -150,10 +151,7 @@ def all_fit(queue: Queue, messages: list[Message], are_published: bool) -> bool:
     for message in messages:
         if verdict(queue, message, count, size) != FITS:
             return False
-        if (
-            queue.schedule is not None
-            and queue.schedule.time_of(message) > queue.context.system_ms()
-        ):
+        if is_scheduled(queue, message):
             continue
         if credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
             credit -= 1
@@ -218,6 +216,7 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
     the journal position at which the message is durable, or 0 if it is not persisted.
     """
     cache = queue.deduplication
+    expect_delivery_time(queue, message)
     expires_at = deadline_of(queue, message)
     if cache is None:
         return _store(queue, line, message, expires_at)
@@ -233,8 +232,8 @@ def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
         return queue.stream.append(message)
     position = line.append(message, expires_at)
     if queue.schedule is not None and (entry := line.ready.last_appended()) is not None:
-        is_scheduled = queue.schedule.arrived(entry)
-        if is_scheduled and queue.watermark is not None:
+        is_held = queue.schedule.arrived(entry)
+        if is_held and queue.watermark is not None:
             queue.watermark.adjust_count(entry, -1)
     return position
 

@@ -21,7 +21,6 @@ from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, WRITTEN
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED
@@ -250,8 +249,7 @@ class UnreadLoader(ReadHandler):
         entry.redelivered = flags & FLAG_REDELIVERED != 0 or backlog.redelivered.contains(index)
         if flags & FLAG_DURABLE != 0:
             entry.state = WRITTEN
-        if may_have_hidden_headers(message.header):
-            queue.enable_header_hiding()
+        queue.prepare_for_stored(message)
         if expires_at != 0:
             queue.enable_expiry_checks()
         line.memory.hold(message)

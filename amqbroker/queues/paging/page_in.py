@@ -16,7 +16,6 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, VOLATILE, WRITTEN, Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.damage import has_other_source, report_damaged_segment
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.statistics import reasons
@@ -269,8 +268,8 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
                 or (some_redelivered and redelivered.contains(index))
             )
             if message.header is not header:
-                if message.header != header and may_have_hidden_headers(message.header):
-                    queue.enable_header_hiding()
+                if message.header != header:
+                    queue.prepare_for_stored(message)
                 header = message.header
             message.holders = 1
             size += message.cost
@@ -323,7 +322,6 @@ def page_in(entry: QueueEntry, message: Message) -> None:
     line.memory.hold(message)
     entry.message = message
     entry.redelivered = entry.redelivered or line.backlog.redelivered.contains(entry.index)
-    if may_have_hidden_headers(message.header):
-        line.queue.enable_header_hiding()
+    line.queue.prepare_for_stored(message)
     if entry.state == VOLATILE:
         line.backlog.adjust_unacked_transient(entry.index, -1)
