@@ -10,8 +10,14 @@ import base64
 from random import Random
 from typing import Final
 
+from amqbroker.errors import access_refused, precondition_failed
+
 # Clients cannot declare a queue or an exchange whose name starts with this.
 RESERVED_PREFIX: Final = "amq."
+# The argument that replaces GENERATED_PREFIX in the name of a server-named queue.
+PREFIX_ARGUMENT: Final = "x-name-prefix"
+GENERATED_PREFIX: Final = "amq.gen"
+PREFIX_BYTES_MAX: Final = 64
 # The pseudo-queue that clients consume from to use direct reply-to (sessions/consume/reply_to.py).
 REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
 # The prefix of the generated addresses that replace REPLY_QUEUE in the `reply_to` property.
@@ -28,6 +34,19 @@ SHOVEL_PURPOSE: Final = "shovel"
 def generate_name(prefix: str, random: Random) -> str:
     """Return `prefix-` plus 22 URL-safe characters, for a server-named queue or a consumer tag."""
     return f"{prefix}-{base64.urlsafe_b64encode(random.randbytes(16)).rstrip(b'=').decode()}"
+
+
+def generate_queue_name(requested_prefix: object, random: Random) -> str:
+    """Name a server-named queue, given the value of PREFIX_ARGUMENT. Only text has an effect."""
+    text = requested_prefix if isinstance(requested_prefix, str) else ""
+    prefix = strip_line_ends(text) or GENERATED_PREFIX
+    if len(text.encode()) > PREFIX_BYTES_MAX:
+        raise precondition_failed(
+            f"Queue name prefix '{prefix}' exceeds the {PREFIX_BYTES_MAX}-byte limit"
+        )
+    if prefix.startswith(RESERVED_PREFIX) and not prefix.startswith(GENERATED_PREFIX):
+        raise access_refused(f"{PREFIX_ARGUMENT} '{prefix}' contains reserved prefix 'amq.*'")
+    return generate_name(prefix, random)
 
 
 def queue_resource(name: str, vhost: str) -> str:

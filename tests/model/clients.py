@@ -3,8 +3,8 @@ on."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
-from math import ceil
 from functools import partial, wraps
+from math import ceil
 
 from pamqp import frame
 from pamqp.body import ContentBody

@@ -38,6 +38,31 @@ def test_an_empty_queue_name_is_generated_by_the_server(bench: Bench) -> None:
         assert re.fullmatch(r"amq\.gen-[A-Za-z0-9_-]{22}", name)
 
 
+@differs_on_reference("RabbitMQ has x-name-prefix since 4.4")
+@pytest.mark.parametrize(
+    ("prefix", "used"),
+    [("re\nplies", "replies"), ("p" * 64, "p" * 64), ("", "amq.gen"), (7, "amq.gen")],
+)
+def test_a_generated_name_has_the_requested_prefix(bench: Bench, prefix: object, used: str) -> None:
+    ch = bench.channel()
+    name = ch.declare_queue(exclusive=True, arguments={"x-name-prefix": prefix}).queue or ""
+    assert re.fullmatch(re.escape(used) + "-[A-Za-z0-9_-]{22}", name)
+    ch.publish(b"reply", key=name)
+    assert ch.get_bodies(name) == [b"reply"]
+
+
+@differs_on_reference("RabbitMQ has x-name-prefix since 4.4")
+def test_a_prefix_must_be_short_and_unreserved_unless_the_queue_has_a_name(bench: Bench) -> None:
+    ch, long = bench.channel(), "é" * 32 + "x"
+    for prefix, code, text in (
+        (long, 406, f"PRECONDITION_FAILED - Queue name prefix '{long}' exceeds the 64-byte limit"),
+        ("amq.rabbitmq.reply-to.", 403, None),
+    ):
+        ch.fails(Queue.Declare(queue="", arguments={"x-name-prefix": prefix}), code, text)
+    name = bench.name()
+    assert ch.declare_queue(name, arguments={"x-name-prefix": long}).queue == name
+
+
 def test_prefix_of_queue_names_is_reserved(ch: Channel) -> None:
     ch.fails(
         Queue.Declare(queue="amq.mine"),

@@ -206,10 +206,18 @@ def test_filter_and_segment_sizes_have_limits(stream):
         refused(stream.ch, stream.declaration({key: value}), 406, text)
 
 
-def test_redeclaration_compares_x_max_age_as_a_string(stream):
+def test_a_redeclaration_must_have_the_same_x_max_age(stream):
     stream.declare({"x-max-age": "1h"})
-    text = f"inequivalent arg 'x-max-age' for {stream.resource}: received '60m' but current is '1h'"
-    refused(stream.ch, stream.declaration({"x-max-age": "60m"}), 406, text)
+    text = f"inequivalent arg 'x-max-age' for {stream.resource}: received '61m' but current is '1h'"
+    refused(stream.ch, stream.declaration({"x-max-age": "61m"}), 406, text)
+
+
+@differs_on_reference("RabbitMQ compares the text before 4.3.6")
+def test_a_redeclaration_may_give_x_max_age_in_another_unit(stream):
+    stream.declare({"x-max-age": "1D"})
+    stream.declare({"x-max-age": "24h"})
+    text = "received '1M' but current is '1D'"
+    refused(stream.ch, stream.declaration({"x-max-age": "1M"}), 406, text)
 
 
 def test_redeclaration_ignores_the_filter_size(stream):

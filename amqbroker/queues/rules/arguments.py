@@ -23,6 +23,7 @@ from amqbroker.queue_options import (
     RATE,
     UNTIL_FINISHED_MODE,
     AllowedValues,
+    age_ms,
     per_second,
 )
 from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
@@ -311,6 +312,8 @@ def are_equivalent(received: Table, current: Table) -> bool:
 
 def _is_equivalent(key: str, new: object, old: object) -> bool:
     if key == "x-queue-type" and (new or CLASSIC_TYPE.name) == (old or CLASSIC_TYPE.name):
+        return True
+    if key == "x-max-age" and age_ms(new) == age_ms(old) != 0:
         return True
     return (key in ARGUMENTS and not ARGUMENTS[key].is_compared_on_redeclare) or same_value(
         new, old

@@ -44,8 +44,9 @@ class Subscription:
 class History:
     """The history of one stream."""
 
-    def __init__(self, name, *, deduplicates=False, has_retention=False):
+    def __init__(self, name, *, deduplicates=False, has_retention=False, initial_offset=0):
         self.name, self.deduplicates, self.has_retention = name, deduplicates, has_retention
+        self.initial_offset = initial_offset
         self.records = {}
         # The body that was delivered under each offset.
         self.bodies = {}
@@ -133,11 +134,12 @@ class History:
     def has_unexplained_jump(self):
         """Return whether the offsets have jumped since the latest forced recovery."""
         offsets = [offset for offset, body in self.bodies.items() if self.is_safe(body)]
-        start = min(offsets, default=0) if self.forced_at else 0
+        start = min(offsets, default=0) if self.forced_at else self.initial_offset
         return max(offsets, default=0) - start >= FORCED_GAP_MIN
 
     def _check_consecutive(self, contents):
-        for before, after in pairwise(contents if self.has_retention else [-1, *contents]):
+        start = [] if self.has_retention else [self.initial_offset - 1]
+        for before, after in pairwise([*start, *contents]):
             is_forced = self.forced_at and after - before >= FORCED_GAP_MIN
             assert after == before + 1 or is_forced, f"{self.name}: {after} follows offset {before}"
 

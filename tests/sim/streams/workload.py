@@ -28,6 +28,8 @@ SIZE_LIMIT = 4400
 # The maximum size of one message and its headers in an encrypted segment of its own.
 STORED_BYTES_MAX = BODY_BYTES + 340
 KEPT_MESSAGES = SIZE_LIMIT // STORED_BYTES_MAX
+# The last one is beyond the first reservation.
+INITIAL_OFFSETS = (0, 0, 5, 1 << 40)
 RETENTIONS = ({"max-length-bytes": SIZE_LIMIT},) * 2 + ({"max-age": "3s"},)
 POLICIES = ({}, {}, {"replication": "async"}, {"min-in-sync": 1}, {"link-ids": True})
 
@@ -66,8 +68,9 @@ class Streams(Part):
     def _declare_stream(self, name):
         choice = self.random.choice
         deduplicates = self.random.random() < 0.4
+        start = choice(INITIAL_OFFSETS)
         self.histories[name] = History(
-            name, deduplicates=deduplicates, has_retention=name == RECENT
+            name, deduplicates=deduplicates, has_retention=name == RECENT, initial_offset=start
         )
         policy = self.draw_replication()
         policy |= choice(RETENTIONS) if name == RECENT else {}
@@ -76,7 +79,10 @@ class Streams(Part):
         set_policy(self.cluster.administered, "/", name, f"^{name}$", policy, priority=9)
         self.cluster.run()
         channel = self.connect()
-        channel.declare_queue(name, durable=True, arguments={"x-queue-type": "stream"})
+        arguments = {"x-queue-type": "stream"} | (
+            {"x-stream-initial-offset": start} if start else {}
+        )
+        channel.declare_queue(name, durable=True, arguments=arguments)
         channel.peer.close()
         stream = self.cluster.administered.vhosts["/"].queues[name]
         assert stream.rules.policy is not None, f"{policy} does not apply to a stream"
