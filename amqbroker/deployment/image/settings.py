@@ -26,6 +26,7 @@ _DISPENSABLE: Final = key_pattern(
     "log.** management.(path_prefix|http_log_dir) management.(cors|http).** prometheus.path"
     " deprecated_features.** quorum_queue.property_equivalence.* **.ciphers.* auth_ldap.**"
     " (rabbitmq_)?(mqtt|stomp|web_mqtt|web_stomp|stream|amqp1_0).** (session|link)_max_per_\\w+"
+    " (sole_connection|amqp10_client).** http_dispatch.access_log_dir"
     " rabbitmq_(?!message_deduplication)\\w+"
 )
 

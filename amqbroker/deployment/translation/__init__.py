@@ -6,5 +6,5 @@ for each subject then derives settings from them, and document.py formats the re
 The translation fails closed. An entry counts as handled only once a setting or a finding cites it,
 and remainder.py reports every other entry as unsafe, unless it is known to be harmless.
 
-Source: the configuration schemas and the defaults of RabbitMQ 3.13 and 4.2, and the manual of 4.3.
+Source: the configuration schemas and the defaults of RabbitMQ 3.13, 4.2 and 4.4.
 """

@@ -16,6 +16,7 @@ from amqbroker.deployment.translation.state import INTEGER_MAX, Entry, Translati
 
 CONSUMER_TIMEOUT_MS_DEFAULT: Final = 1_800_000
 
+_TIMEOUT_ACTIONS: Final = {"notify_consumer": "cancel", "close_channel": "close"}
 _LOG_LEVELS: Final = {
     "debug": "debug",
     "info": "info",
@@ -55,7 +56,9 @@ def translate_limits(translation: Translation) -> None:
         translation.set("limits.consumer_timeout_ms", _limit(translation, timeout), timeout)
     else:
         translation.set("limits.quorum_consumer_timeout_ms", CONSUMER_TIMEOUT_MS_DEFAULT)
-    translation.set("limits.consumer_timeout_action", "close")
+    response = translation.get("consumer_timeout_response")
+    action = _TIMEOUT_ACTIONS[translation.choice(response, _TIMEOUT_ACTIONS, "close_channel")]
+    translation.set("limits.consumer_timeout_action", action, response)
     if entry := translation.get("default_queue_type"):
         name = entry._replace(value=re.sub(r"^rabbit_(\w+)_queue$", r"\1", entry.value))
         kind = translation.choice(name, get_args(QueueTypeName), "classic")

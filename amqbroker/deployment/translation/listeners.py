@@ -71,7 +71,9 @@ def _addresses_of(translation: Translation, prefix: str) -> tuple[list[str], lis
         translation.choice(none, ("none",), "none")
         translation.report(Verdict.NO_EFFECT, f"overridden by {none.where}", *entries)
         return [], [none]
-    return _parse_addresses(translation, entries), entries
+    sockets = [entry for entry in entries if entry.value.startswith(("unix:", "local:"))]
+    translation.report(Verdict.UNSUPPORTED, "AMQP is not served on Unix sockets", *sockets)
+    return parse_addresses(translation, [x for x in entries if x not in sockets]), entries
 
 
 def _default_addresses(translation: Translation) -> tuple[list[str], list[Entry]]:
@@ -81,17 +83,20 @@ def _default_addresses(translation: Translation) -> tuple[list[str], list[Entry]
     if host is None or host.value == "auto":
         return addresses("", number), sources
     name = "127.0.0.1" if host.value == "localhost" else host.value
-    return _parse_addresses(translation, [host._replace(value=f"{name}:{number}")]), sources
+    return parse_addresses(translation, [host._replace(value=f"{name}:{number}")]), sources
 
 
-def _parse_addresses(translation: Translation, entries: Iterable[Entry]) -> list[str]:
+def parse_addresses(
+    translation: Translation, entries: Iterable[Entry], default_host: str = ""
+) -> list[str]:
+    """Return the addresses of entries whose value is `PORT` or `IP:PORT`."""
     found = []
     for entry in entries:
         host, _, port = entry.value.rpartition(":")
         try:
             if not 0 < int(port) <= PORT_MAX:
                 raise ValueError(port)
-            found += addresses(host, int(port))
+            found += addresses(host or default_host, int(port))
         except ValueError:
             translation.reject(entry, "a port, or an IP address and a port")
     return list(dict.fromkeys(found))

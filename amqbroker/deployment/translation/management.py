@@ -5,12 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from amqbroker.config.model import DEFAULT_HTTP_PORT, DEFAULT_METRICS_PORT
-from amqbroker.deployment.translation.listeners import PORT_MAX, addresses
+from amqbroker.deployment.translation.listeners import PORT_MAX, addresses, parse_addresses
 from amqbroker.deployment.translation.state import Entry, Translation, Verdict
 from amqbroker.deployment.translation.tls import translate_identity
 
 HTTPS_PORT: Final = 15_671
 MANAGEMENT_KEYS: Final = "management.** http_dispatch.**"
+# The keys of the listeners that RabbitMQ opens beside its usual ones, by setting.
+_ADDITIONAL_LISTENERS: Final = {
+    "management.listeners": "management.listeners.tcp.*",
+    "management.tls_listeners": "management.listeners.ssl.*",
+    "management.metrics_listeners": "prometheus.listeners.tcp.*",
+}
 
 
 def is_management_enabled(translation: Translation) -> bool:
@@ -83,17 +89,19 @@ def translate_metrics(translation: Translation) -> None:
         return
     if entry := translation.get("prometheus.return_per_object_metrics"):
         translation.set("management.metrics_per_object", translation.boolean(entry), entry)
-    reason = "the metrics listener cannot use TLS"
-    translation.report(Verdict.UNSUPPORTED, reason, *translation.find("prometheus.ssl.**"))
+    secure = translation.find("prometheus.ssl.** prometheus.listeners.ssl.*")
+    translation.report(Verdict.UNSUPPORTED, "the metrics listener cannot use TLS", *secure)
     login = translation.get("prometheus.authentication.enabled")
     none = translation.get("prometheus.tcp.listener")
+    usual = translation.find("prometheus.tcp.(ip|port|listener)")
     if translation.boolean(login):
         reason = "the metrics listener is off, because it cannot require a login"
         translation.report(Verdict.UNSUPPORTED, reason, login)
-    elif translation.choice(none, ("none",), "") != "none":
+        translation.set(path, [], login, *usual, *translation.find(_ADDITIONAL_LISTENERS[path]))
+    elif translation.choice(none, ("none",), "") == "none":
+        _set_listeners(translation, path, [], DEFAULT_METRICS_PORT, login, *usual)
+    else:
         _set_listeners(translation, path, ["prometheus.tcp"], DEFAULT_METRICS_PORT, login)
-        return
-    translation.set(path, [], login, *translation.find("prometheus.tcp.(ip|port|listener)"))
 
 
 def _set_listeners(
@@ -101,10 +109,11 @@ def _set_listeners(
     path: str,
     prefixes: list[str],
     default_port: int,
-    cause: Entry | None = None,
+    *causes: Entry | None,
 ) -> None:
     bound: list[str] = []
-    sources = [cause]
+    additional = translation.find(_ADDITIONAL_LISTENERS[path])
+    sources = list(causes)
     for prefix in prefixes:
         host, port = translation.get(f"{prefix}.ip"), translation.get(f"{prefix}.port")
         sources += [host, port]
@@ -114,5 +123,6 @@ def _set_listeners(
         except ValueError:
             assert host is not None
             translation.reject(host, "an IP address")
-    comment = "" if prefixes else "Empty, as RabbitMQ serves only HTTPS."
-    translation.set(path, list(dict.fromkeys(bound)), *sources, comment=comment)
+    bound += parse_addresses(translation, additional, "0.0.0.0")
+    comment = "" if bound or sources else "Empty, as RabbitMQ serves only HTTPS."
+    translation.set(path, list(dict.fromkeys(bound)), *sources, *additional, comment=comment)

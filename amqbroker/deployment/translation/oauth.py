@@ -41,14 +41,15 @@ def translate_oauth(translation: Translation) -> bool:
     same = [each for other, each in others if _meaning(translation, other, each) == meaning]
     if same:
         translation.set(f"{SECTION}.additional_audiences", values(same), *same)
-    audience = translation.get(f"{ROOT}.verify_aud")
+    audience = next(iter(_inherited(translation, server, "verify_aud")), None)
     if others:
-        comment = "With several resource servers, RabbitMQ always checks the audience."
+        comment = "With several resource servers, the audience selects one, so it is checked."
         translation.set(f"{SECTION}.verify_aud", True, audience, comment=comment)
         translation.warn("unlike in RabbitMQ, a token may name several of the resource servers")
     elif audience:
         translation.set(f"{SECTION}.verify_aud", translation.boolean(audience, True), audience)
     _translate_claims(translation, server)
+    _judge_token_rules(translation, server)
     _translate_sign_on(translation, server_id.value)
     for other, other_id in others:
         keys = translation.unhandled(f"{other}.**")
@@ -100,7 +101,8 @@ def _meaning(translation: Translation, server: str, server_id: Entry) -> object:
         [(entry.word(-1), entry.value) for entry in _inherited(translation, server, key)]
         for key in _CLAIM_KEYS
     ]
-    return _provider_of(translation, server), prefix, claims
+    has_regexes = "regex" in values(_inherited(translation, server, "scope_pattern_syntax"))
+    return _provider_of(translation, server), prefix, claims, has_regexes
 
 
 def _translate_provider(translation: Translation, provider: str) -> bool:
@@ -117,9 +119,7 @@ def _translate_provider(translation: Translation, provider: str) -> bool:
     if not (issuer or key_set or files) or (algorithms and not supported):
         return False
     translation.copy(f"{SECTION}.issuer", issuer)
-    comment = "RabbitMQ never checks the iss claim. Use true if the tokens name the issuer exactly."
-    translation.set(f"{SECTION}.verify_iss", False, comment=comment)
-    translation.warn(f"as in RabbitMQ, a token's issuer is not checked: see {SECTION}.verify_iss")
+    _translate_discovery(translation, provider, issuer is not None)
     translation.copy(f"{SECTION}.jwks_uri", key_set)
     if files:
         keys = {entry.word(-1): translation.text(entry) for entry in files}
@@ -146,6 +146,32 @@ def _translate_provider(translation: Translation, provider: str) -> bool:
     translation.report(Verdict.NO_EFFECT, reason, *translation.unhandled(unused))
     translate_client(translation, f"{provider}.https", SECTION)
     return True
+
+
+def _translate_discovery(translation: Translation, provider: str, has_issuer: bool) -> None:
+    """Translate the checks of the discovery document. One setting checks its issuer and `iss`."""
+    check = next(iter(_inherited(translation, provider, "discovery.verify_issuer")), None)
+    verifies = translation.boolean(check) and has_issuer
+    comment = "RabbitMQ never checks the iss claim. Use true if the tokens name the issuer exactly."
+    translation.set(f"{SECTION}.verify_iss", verifies, check, comment=comment)
+    if verifies:
+        translation.report(Verdict.WARNING, "a token's iss claim must name the issuer too", check)
+    else:
+        text = f"as in RabbitMQ, a token's issuer is not checked: see {SECTION}.verify_iss"
+        translation.warn(text)
+    for entry in _inherited(translation, provider, "discovery.verify_https_endpoints"):
+        verdict = Verdict.NO_EFFECT if translation.boolean(entry) else Verdict.UNSUPPORTED
+        translation.report(verdict, "the provider's URLs must always use HTTPS", entry)
+
+
+def _judge_token_rules(translation: Translation, server: str) -> None:
+    for entry in _inherited(translation, server, "require_exp"):
+        verdict = Verdict.NO_EFFECT if translation.boolean(entry) else Verdict.UNSUPPORTED
+        translation.report(verdict, "a token always needs the exp claim", entry)
+    for entry in _inherited(translation, server, "scope_pattern_syntax"):
+        # As a wildcard pattern, the regular expression `a*` would also match `admin`.
+        verdict = Verdict.NO_EFFECT if entry.value == "wildcard" else Verdict.UNSAFE
+        translation.report(verdict, "scopes are always read as patterns with wildcards", entry)
 
 
 def _translate_claims(translation: Translation, server: str) -> None:

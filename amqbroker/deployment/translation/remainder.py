@@ -13,15 +13,21 @@ UNSAFE: Final = Verdict.UNSAFE
 
 # Entries that ask for the behaviour that amqbroker has anyway, by value.
 _ALREADY_SO: Final = {
-    "true": "deprecated_features.permit.* queue_types.*.enabled log.console",
+    "true": "deprecated_features.permit.* queue_types.*.enabled log.console"
+    " event_exchange.runtime_parameters.include_value",
     "false": "management.restrictions.*.disabled management.oauth_(enabled|disable_basic_auth)"
     " message_interceptors.** reverse_dns_lookups tcp_listen_options.keepalive"
-    " prevent_startup_if_node_was_reset shovel.topology.predeclared",
+    " prevent_startup_if_node_was_reset shovel.topology.predeclared"
+    " management.http.hide_allow_header management.definitions.require_json_extension"
+    " auth_http.authorization_failure_disclosure",
+    "0": "listeners.startup_delay",
+    "no-referrer": "management.headers.referrer_policy",
+    "verify_peer": "amqp_client.ssl_options.verify",
     "amqp_0_9_1": "event_exchange.protocol",
     "binary": "tcp_listen_options.[0-9]+",
     "infinity": "channel_max_per_node consumer_max_per_channel vhost_max"
-    " cluster_(queue|exchange)_limit",
-    "none": "anonymous_login_(user|pass) management.cors.allow_origins",
+    " cluster_(queue|exchange)_limit channel_tx_message_max",
+    "none": "anonymous_login_(user|pass) management.cors.allow_origins amqp_client.ssl_options",
 }
 
 # Each rule has a verdict, a reason and a `key_pattern`. The first rule that matches applies.
@@ -44,7 +50,18 @@ _KEY_RULES: Final = (
     (
         UNSAFE,
         "certificates and keys must be in PEM files",
-        "ssl_options.(cert|psk_identity) ssl_options.(key|cacerts).*",
+        "ssl_options.(cert|psk_identity) ssl_options.(key|cacerts).*"
+        " auth_http.ssl_options.psk_identity",
+    ),
+    (
+        UNSAFE,
+        "OpenSSL's defaults apply, which may allow weaker choices",
+        "ssl_options.supported_groups.* auth_http.ssl_options.(ciphers|supported_groups).*",
+    ),
+    (
+        UNSAFE,
+        "a shovel or federation link takes its TLS options only from its URI",
+        "amqp_client.ssl_options.**",
     ),
     (
         UNSUPPORTED,
@@ -55,8 +72,11 @@ _KEY_RULES: Final = (
         UNSUPPORTED,
         "there is no such limit",
         "channel_max_per_node consumer_max_per_channel vhost_max cluster_(queue|exchange)_limit"
-        " runtime_parameters.limits.* management.http.max_body_size",
+        " runtime_parameters.limits.* management.http.max_body_size channel_tx_message_max"
+        " policies.max_\\w+ runtime_parameters.global.* management.polling_consumer.*",
     ),
+    (UNSUPPORTED, "HTTPS needs management.ssl.certfile", "management.listeners.ssl.*"),
+    (Verdict.WARNING, "the web UI always uses no-referrer", "management.headers.referrer_policy"),
     (
         Verdict.WARNING,
         "the HTTP server has a fixed limit on its connections",
@@ -80,7 +100,7 @@ _KEY_RULES: Final = (
         UNSUPPORTED,
         "only AMQP 0-9-1 is served",
         "(rabbitmq_)?(mqtt|stomp|web_mqtt|web_stomp|stream|amqp1_0).** session_max_per_connection"
-        " link_max_per_session",
+        " link_max_per_session (sole_connection|amqp10_client).**",
     ),
     (UNSUPPORTED, "messages get no extra headers", "message_interceptors.**"),
     (UNSUPPORTED, "there are no static shovels", "rabbitmq_shovel.shovels"),
@@ -103,17 +123,20 @@ _KEY_RULES: Final = (
         UNSUPPORTED,
         "the HTTP server has no such option",
         "management.(path_prefix|login_session_timeout|http_log_dir|require_auth_for_api_reference)"
-        " management.(cors|csp|hsts|headers).** prometheus.path",
+        " management.(cors|csp|hsts|headers).** prometheus.path http_dispatch.access_log_dir"
+        " management.credential_encryption_secret management.definitions.require_json_extension",
     ),
     (UNSUPPORTED, "events are published in the virtual host /", "event_exchange.vhost"),
     (
         Verdict.WARNING,
         "there is no such option, and clients, monitors or operators can notice that",
-        "log.(channel|connection|federation|mirroring|queue|upgrade).(level|file) rabbit.log"
+        "log.(channel|connection|federation|mirroring|queue|upgrade|user).(level|file) rabbit.log"
         " log.console log.console.stdio log.console.formatter.** *.filter_aggregated_queue_\\w+"
         " reverse_dns_lookups tcp_listen_options.(keepalive|tos|priority) ssl_handshake_timeout"
         " (cluster|node)_tags.* product.* motd_file prevent_startup_if_node_was_reset raft.data_dir"
-        " shovel.topology.predeclared event_exchange.protocol",
+        " shovel.topology.predeclared event_exchange.protocol listeners.startup_delay"
+        " event_exchange.runtime_parameters.include_value management.http.hide_allow_header"
+        " quorum_queue.member_placement_tag auth_http.authorization_failure_disclosure",
     ),
     (NO_EFFECT, "the log has one level and one format", "log.** (lager|syslog).** rabbit.log\\w*"),
     (
@@ -132,7 +155,7 @@ _KEY_RULES: Final = (
         " num_acceptors.* socket_writer.* initial_frame_max ssl_allow_poodle_attack"
         " management.listener.server.* (management|prometheus).(tcp|ssl).(compress|backlog)"
         " (management|prometheus).(tcp|ssl).(max_keepalive|\\w+_timeout)"
-        " rabbit.num_(tcp|ssl)_acceptors",
+        " rabbit.num_(tcp|ssl)_acceptors auth_http.(pool_size|max_get_query_size)",
     ),
     (
         NO_EFFECT,
@@ -152,7 +175,7 @@ _KEY_RULES: Final = (
         " rabbit.(channel_(tick_interval|operation_timeout)|\\w+_gc_\\w+|fhc_\\w+)"
         " rabbit.(vm_memory_calculation_strategy|quorum_commands_soft_limit|disk_monitor_\\w+)"
         " rabbit.(classic_queue_\\w+|cluster_keepalive_interval) (os_mon|sasl).**"
-        " (federation|shovel).**",
+        " (federation|shovel).** channel_interceptor.priorities.*",
     ),
     (NO_EFFECT, "new passwords are hashed with argon2id", "(rabbit\\W)?password_hashing_module"),
     (NO_EFFECT, "the plugin rabbitmq_trust_store is not supported", "trust_store.**"),

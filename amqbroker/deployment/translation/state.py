@@ -14,7 +14,11 @@ INTEGER_MAX: Final = 2_147_483_647
 # One part of a key. A backslash escapes a dot inside it.
 _WORD: Final = r"(?:\\\.|[^.])+"
 # The names of RabbitMQ 4.3. Their entries are found by the older names.
-ALIASES = {"max_connections": "connection_max", "max_channels_per_connection": "channel_max"}
+# `max_channels` is the name in the release notes, although the schema lacks it.
+ALIASES: Final = {
+    "max_connections": "connection_max",
+    **dict.fromkeys(("max_channels_per_connection", "max_channels"), "channel_max"),
+}
 
 
 class Entry(NamedTuple):

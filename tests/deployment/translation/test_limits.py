@@ -61,3 +61,12 @@ def test_a_default_prefetch_is_obeyed_unless_it_is_global(translate):
     assert translate(files={"advanced.config": terms}).config.limits.default_prefetch == 25
     outcome = translate(files={"advanced.config": terms.replace("false", "true")})
     assert outcome.keys("unsupported") == ["rabbit.default_consumer_prefetch"]
+
+
+def test_the_names_of_rabbitmq_4_4_are_translated(translate):
+    limits = translate(
+        "max_channels = 64", "consumer_timeout_response = notify_consumer"
+    ).config.limits
+    assert (limits.channel_max, limits.consumer_timeout_action) == (64, "cancel")
+    closing = translate("consumer_timeout_response = close_channel")
+    assert closing.config.limits.consumer_timeout_action == "close"

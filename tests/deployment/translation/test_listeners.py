@@ -73,3 +73,11 @@ def test_several_common_names_identify_the_same_user_as_in_rabbitmq(translate):
     tls = translate(*MUTUAL_TLS, *BOTH, "ssl_cert_login_from = common_name").config.tls
     certificate = {"subject": ((("commonName", "Users"),), (("commonName", "ann"),))}
     assert certificate_name(certificate, tls.certificate_name) == "Users,ann"
+
+
+def test_a_unix_socket_is_left_out(translate):
+    outcome = translate(
+        "listeners.tcp.1 = unix:/run/amqp.sock:0", "listeners.tcp.2 = 127.0.0.1:5673"
+    )
+    assert outcome.keys("unsupported") == ["listeners.tcp.1"]
+    assert list(map(str, outcome.config.listeners)) == ["127.0.0.1:5673"]

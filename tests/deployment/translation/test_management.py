@@ -59,3 +59,20 @@ def test_metrics_are_served_only_if_rabbitmq_served_them_without_a_login(
 def test_metrics_for_each_object_are_kept(translate):
     outcome = translate("prometheus.return_per_object_metrics = true")
     assert outcome.config.management.metrics_per_object
+
+
+def test_additional_listeners_join_the_usual_ones(translate):
+    management = translate(
+        "management.listeners.tcp.1 = 127.0.0.1:8080",
+        "management.ssl.certfile = web.pem",
+        "management.listeners.ssl.1 = 8443",
+        "prometheus.listeners.tcp.1 = 9000",
+    ).config.management
+    assert list(map(str, management.listeners)) == ["127.0.0.1:8080"]
+    assert list(map(str, management.tls_listeners)) == ["0.0.0.0:15671", "0.0.0.0:8443"]
+    assert list(map(str, management.metrics_listeners)) == ["0.0.0.0:15692", "0.0.0.0:9000"]
+
+
+def test_an_additional_metrics_listener_stays_closed_if_it_needs_a_login(translate):
+    lines = ("prometheus.listeners.tcp.1 = 9000", "prometheus.authentication.enabled = true")
+    assert not translate(*lines).config.management.metrics_listeners

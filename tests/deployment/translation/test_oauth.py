@@ -89,3 +89,30 @@ def test_several_resource_servers_always_need_an_audience(translate):
 def test_a_resource_server_overrides_the_common_keys(translate):
     lines = prefixed("additional_scopes_key = a", "resource_servers.1.additional_scopes_key = b")
     assert translate(OAUTH[0], OAUTH[2], *lines).config.auth.oauth.additional_scopes_key == ("b",)
+
+
+def test_the_check_of_the_discovered_issuer_is_kept(translate):
+    for value in (True, False):
+        line = f"auth_oauth2.discovery.verify_issuer = {str(value).lower()}"
+        assert translate(*OAUTH, line).config.auth.oauth.verify_iss is value
+
+
+def test_looser_checks_of_tokens_and_urls_are_unsupported(translate):
+    keys = ["auth_oauth2.require_exp", "auth_oauth2.discovery.verify_https_endpoints"]
+    assert translate(*OAUTH, *(f"{key} = false" for key in keys)).keys("unsupported") == keys
+    strict = translate(*OAUTH, *(f"{key} = true" for key in keys))
+    assert (strict.code, strict.keys("unsupported")) == (0, [])
+
+
+def test_a_resource_server_has_its_own_audience_check(translate):
+    outcome = translate(OAUTH[0], OAUTH[2], "auth_oauth2.resource_servers.a.verify_aud = false")
+    assert outcome.config.auth.oauth.verify_aud is False
+
+
+def test_regular_expressions_in_scopes_are_never_read_as_wildcards(translate):
+    provider = ("default_oauth_provider = p", "oauth_providers.p.issuer = https://id.test")
+    lines = [f"auth_oauth2.{line}" for line in (*provider, "scope_pattern_syntax = regex")]
+    assert translate(*OAUTH[:2], *lines).keys("unsafe") == ["auth_oauth2.scope_pattern_syntax"]
+    second = "auth_oauth2.resource_servers.b.scope_pattern_syntax = regex"
+    outcome = translate(*OAUTH, "auth_oauth2.scope_prefix = mq.", second)
+    assert not outcome.config.auth.oauth.additional_audiences
