@@ -1,7 +1,7 @@
 """The differences between the versions of RabbitMQ that matter to imports, links and migrations.
 
-interop/rabbitmq_versions checks these tables against real servers. A version after NEWEST_VERSION
-is taken to behave like that one.
+interop/rabbitmq_versions checks these tables against real servers. The entries for 4.4 come from
+its source. A version after NEWEST_VERSION is taken to behave like that one.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from amqbroker.queue_options import CLASSIC, QUORUM, STREAM
 Version = tuple[int, int]
 
 OLDEST_VERSION: Final[Version] = (3, 10)
-NEWEST_VERSION: Final[Version] = (4, 3)
+NEWEST_VERSION: Final[Version] = (4, 4)
 # The global parameter in which `migrate` records what it has imported, by virtual host.
 MIGRATED_PARAMETER: Final = "migrated_definitions"
 
@@ -53,6 +53,9 @@ QUOTES_ONLY_LATIN_1: Final = Span(before=(4, 0))
 # A policy's `apply-to` can name a queue type.
 HAS_TYPED_POLICIES: Final = Span(since=(3, 12))
 PROTECTS_VHOSTS: Final = Span(since=(4, 0))
+# The exchange type x-modulus-hash needs no plugin.
+HAS_MODULUS_HASH: Final = Span(since=(4, 3))
+READS_PBKDF2: Final = Span(since=(4, 4))
 # By default, a queue may be neither durable nor exclusive.
 HAS_TRANSIENT_QUEUES: Final = Span(before=(4, 3))
 # Connections are listed even if statistics are disabled.

@@ -84,7 +84,7 @@ default_queue_type: classic
 #
 # Give each user a password, a password_hash, or neither for certificate-only login. A hash is either argon2id (amqbroker ctl
 # hash_password) or in the format of RabbitMQ's definitions (base64 of a four-byte salt and the SHA-256, SHA-512 or MD5 of salt
-# and password).
+# and password, or the PBKDF2 hash of RabbitMQ 4.4).
 # permissions has three regular expressions per virtual host, matched against queue and exchange names: configure (declare,
 # delete), write (publish, bind to) and read (consume, bind from). A missing expression or virtual host denies access.
 # topic_permissions has two per topic exchange, matched against routing keys (write) and binding keys (read). {username} and

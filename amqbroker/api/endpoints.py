@@ -354,6 +354,8 @@ SECTIONS: Final[dict[str, list[Endpoint]]] = {
                  administration.whoami, Operation({200: record(name=text(), tags=texts())})),
         Endpoint(GET, ["auth/hash_password/{password}"], ADMINISTRATOR,
                  administration.hash_password, Operation({200: record(ok=text("The hash."))})),
+        Endpoint(POST, ["auth/hash_password"], ADMINISTRATOR, administration.hash_posted_password,
+                 Operation({200: record(ok=text("The hash."))}, inputs.PASSWORD)),
         Endpoint(GET, ["auth"], MANAGEMENT,
                  features.auth, Operation({200: record(oauth_enabled=flag())})),
     ],

@@ -4,7 +4,8 @@ config/hashes.py defines the formats. An imported hash is kept until the passwor
 
 Callers supply the salts. Verification is deliberately slow, so it runs in a thread. To prevent
 timing attacks, every failed verification costs one argon2id hash, whether or not the user exists
-and however the password is stored. A successful one costs only as much as the stored hash.
+and however the password is stored. Only an imported hash that is slower still takes longer. A
+successful verification costs as much as the stored hash.
 
 Source: RFC 9106; RabbitMQ's `rabbit_password_hashing_sha256` and related modules.
 """
@@ -19,7 +20,14 @@ from typing import Final
 from argon2.exceptions import Argon2Error
 from argon2.low_level import ARGON2_VERSION, Type, hash_secret, verify_secret
 
-from amqbroker.config.hashes import RABBIT_DIGESTS, RABBIT_SALT_SIZE, is_argon2
+from amqbroker.config.hashes import (
+    PBKDF2,
+    PBKDF2_SALT_SIZE,
+    RABBIT_DIGESTS,
+    RABBIT_SALT_SIZE,
+    is_argon2,
+    is_pbkdf2,
+)
 
 # The argon2id cost parameters: one of OWASP's recommended sets, chosen for its low memory use. A
 # hash takes 9 MiB and 20 to 40 ms.
@@ -32,6 +40,9 @@ SALT_SIZE: Final = 16
 ARGON2ID: Final = "argon2id"
 # Prefix of the algorithm names in RabbitMQ's definitions files; the digest name follows it.
 RABBIT_PREFIX: Final = "rabbit_password_hashing_"
+RABBIT_ALGORITHMS: Final = (*RABBIT_DIGESTS.values(), PBKDF2)
+# RabbitMQ fixes this number, and does not store it with the hash.
+PBKDF2_ITERATIONS: Final = 600_000
 
 # Salt of the dummy hash that makes all failed verifications take the same time.
 _DUMMY_SALT: Final = bytes(SALT_SIZE)
@@ -42,25 +53,39 @@ def hash_password(password: bytes, salt: bytes) -> str:
     return argon2id(password, salt)
 
 
-def rabbit_hash(password: bytes, salt: bytes) -> str:
-    """Hash a password as RabbitMQ does. `salt` is 4 random bytes.
+def rabbit_hash(password: bytes, salt: bytes, algorithm: str = "sha256") -> str:
+    """Hash a password as RabbitMQ does. `salt` has `rabbit_salt_size` random bytes.
 
-    This hash is cheap to compute and to brute-force, so use it only for passwords that are not
-    secret.
+    Except for PBKDF2, this hash is cheap to compute and to brute-force, so use it only for
+    passwords that are not secret.
     """
-    return b64encode(salt + hashlib.sha256(salt + password).digest()).decode()
+    if algorithm == PBKDF2:
+        digest = hashlib.pbkdf2_hmac("sha256", password, salt, PBKDF2_ITERATIONS)
+    else:
+        digest = hashlib.new(algorithm, salt + password).digest()
+    return b64encode(salt + digest).decode()
+
+
+def rabbit_salt_size(algorithm: str) -> int:
+    """Return the length of the salt of one of RABBIT_ALGORITHMS."""
+    return PBKDF2_SALT_SIZE if algorithm == PBKDF2 else RABBIT_SALT_SIZE
 
 
 def hashing_algorithm(stored: str) -> str:
     """Return the name of a stored hash's algorithm, using RabbitMQ's names for its formats."""
     if is_argon2(stored):
         return ARGON2ID
-    return RABBIT_PREFIX + _digest_name(b64decode(stored))
+    return RABBIT_PREFIX + _rabbit_algorithm(stored)
 
 
 def names_algorithm(name: str, stored: str) -> bool:
     """Return whether a name is empty or denotes a hash's algorithm, in full or as in `SHA256`."""
     return name == "" or hashing_algorithm(stored) in (name, RABBIT_PREFIX + name.lower())
+
+
+def is_known_algorithm(name: str) -> bool:
+    """Return whether `names_algorithm` accepts this name for some hash in RabbitMQ's formats."""
+    return name.lower().removeprefix(RABBIT_PREFIX) in ("", *RABBIT_ALGORITHMS)
 
 
 def verify(stored: str | None, password: bytes) -> bool:
@@ -72,9 +97,9 @@ def verify(stored: str | None, password: bytes) -> bool:
     if stored is not None and is_argon2(stored):
         return _verify_argon2(stored, password) and password != b""
     if stored is not None and password:
-        decoded = b64decode(stored)
-        digest = hashlib.new(_digest_name(decoded), decoded[:RABBIT_SALT_SIZE] + password)
-        if hmac.compare_digest(digest.digest(), decoded[RABBIT_SALT_SIZE:]):
+        decoded, algorithm = b64decode(stored), _rabbit_algorithm(stored)
+        expected = rabbit_hash(password, decoded[: rabbit_salt_size(algorithm)], algorithm)
+        if hmac.compare_digest(b64decode(expected), decoded):
             return True
     argon2id(password, _DUMMY_SALT)
     return False
@@ -101,5 +126,7 @@ def _verify_argon2(stored: str, password: bytes) -> bool:
         return False
 
 
-def _digest_name(decoded: bytes) -> str:
-    return RABBIT_DIGESTS[len(decoded) - RABBIT_SALT_SIZE]
+def _rabbit_algorithm(stored: str) -> str:
+    if is_pbkdf2(stored):
+        return PBKDF2
+    return RABBIT_DIGESTS[len(b64decode(stored)) - RABBIT_SALT_SIZE]

@@ -23,7 +23,7 @@ _TLS_HINT: Final = (
 )
 
 _COMMANDS_BY_HINT: Final = {
-    _REPLICAS_HINT: ("add_member", "delete_member", "grow", "shrink"),
+    _REPLICAS_HINT: ("add_member", "delete_member", "grow", "grow_to_count", "shrink"),
     _SYNC_HINT: ("cancel_sync_queue", "sync_queue"),
     _ENCRYPTION_HINT: ("decode", "encode", "list_ciphers", "list_hashes"),
     _LOG_HINT: ("log_location", "log_tail", "log_tail_stream", "rotate_logs"),
@@ -42,6 +42,11 @@ _COMMANDS_BY_HINT: Final = {
     ),
     _TLS_HINT: ("certificates", "check_certificate_expiration", "cipher_suites", "tls_versions"),
     "to reset a node, start it with an empty data directory": ("force_reset", "reset"),
+    "use rebalance, or drain to move all leaders off a node": ("transfer_leadership",),
+    "amqbroker has no channel interceptors": (
+        *("list_channel_interceptors", "set_channel_interceptor_priorities"),
+    ),
+    "only AMQP 0-9-1 is served": ("sole_connection_force_delete", "sole_connection_status"),
     "use await_startup": ("wait",),
     "use amqbroker --version": ("version",),
     "all nodes are disk nodes": ("change_cluster_node_type",),

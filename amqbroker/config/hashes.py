@@ -1,9 +1,10 @@
 """Validation of password hashes from the configuration, definitions files and admin commands.
 
-Two formats are accepted:
+Three formats are accepted:
 
     $argon2id$v=19$m=<KiB>,t=<passes>,p=<lanes>$<salt>$<digest>
     <base64 of a 4-byte salt and digest(salt + password)>       RabbitMQ's format
+    <base64 of a 16-byte salt and 32 bytes of PBKDF2>           since RabbitMQ 4.4
 
 RabbitMQ's digest is SHA-256, SHA-512 or MD5, identified by its length. auth/passwords.py creates
 hashes and verifies passwords.
@@ -35,14 +36,21 @@ LANES_MAX: Final = 16
 RABBIT_SALT_SIZE: Final = 4
 # Maps the digest size in bytes to the name of the hash function.
 RABBIT_DIGESTS: Final = {16: "md5", 32: "sha256", 64: "sha512"}
+# The algorithm that is exported for a user without a hash that RabbitMQ supports.
+DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
+PBKDF2: Final = "pbkdf2_sha256"
+PBKDF2_SALT_SIZE: Final = 16
+_PBKDF2_PATTERN: Final = re.compile("[A-Za-z0-9+/]{64}")
 
 _INVALID_HASH_TEXT: Final = (
-    "invalid password hash: expected base64 of 20, 36 or 68 bytes (RabbitMQ) or $argon2id$..."
+    "invalid password hash: expected base64 of 20, 36, 48 or 68 bytes (RabbitMQ) or $argon2id$..."
 )
 
 
 def check_hash(stored: str) -> None:
     """Raise ValueError if the hash has an unknown format or its cost is out of range."""
+    if is_pbkdf2(stored):
+        return
     if not is_argon2(stored):
         _check_rabbitmq_hash(stored)
         return
@@ -65,6 +73,16 @@ def check_hash(stored: str) -> None:
 def is_argon2(stored: str) -> bool:
     """Return whether this is an argon2id hash. RabbitMQ's hashes are base64 and contain no `$`."""
     return stored.startswith(ARGON2_PREFIX)
+
+
+def is_pbkdf2(stored: str) -> bool:
+    """Return whether this is a PBKDF2 hash, the only kind that has 48 bytes."""
+    return _PBKDF2_PATTERN.fullmatch(stored) is not None
+
+
+def is_slow(stored: str) -> bool:
+    """Return whether verifying a correct password takes too long for the event loop."""
+    return is_argon2(stored) or is_pbkdf2(stored)
 
 
 def shown_hash(stored: str) -> str:

@@ -29,6 +29,7 @@ from amqbroker.core.events.audit import BROKER, Event
 from amqbroker.core.resources.alarms import Condition
 from amqbroker.management.access import file_edits
 from amqbroker.management.access.file_edits import PASSWORD, USER, Fields, Positions
+from amqbroker.management.access.users import check_hash_supported
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings import kinds
 from amqbroker.server.loop.runner import Runner
@@ -119,6 +120,9 @@ class FileDefinitions:
         result: Any = {"applied": [], "kept": []}
         self._must_retry = True
         try:
+            for user in config.users:
+                if (USER, user.name, PASSWORD) in edits:
+                    check_hash_supported(self._broker, user.password_hash)
             if edits or hashes:
                 with anyio.fail_after(CONTROLLER_TIMEOUT_S):
                     arguments = {

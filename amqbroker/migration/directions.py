@@ -11,9 +11,9 @@ from urllib.parse import SplitResult, quote, unquote
 from amqbroker.console.client import EXIT_DATA, BrokerError, request
 from amqbroker.console.definitions import exported_definitions
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
-from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.management.definitions.rollback import Rollback as AdaptedDefinitions
+from amqbroker.management.definitions.rollback import has_unreadable_hash
 from amqbroker.management.errors import REFUSED
 from amqbroker.migration.brokers import local
 from amqbroker.migration.brokers.clients import ShovelConnection
@@ -292,7 +292,8 @@ class Rollback:
             f"check that RabbitMQ has the plugin {name}" for name in adapted.required_plugins()
         ]
         known = {user.get("name") for user in self._rabbitmq.definitions()["users"]}
-        for user in [user for user in document["users"] if has_native_hash(user)]:
+        version = self._rabbitmq.version
+        for user in [user for user in document["users"] if has_unreadable_hash(user, version)]:
             outcome = "needs a new password"
             if user["name"] in known:
                 outcome = "keeps its old password and tags"

@@ -95,6 +95,7 @@ class Surveyor:
             is_rollback=self._options.rollback,
             vhost=vhost,
             destination_definitions=with_actual_queues(destination, {}),
+            rabbitmq_version=self._rabbitmq.version,
             rabbitmq_shovels=self._rabbitmq.shovels(),
             has_statistics=self._rabbitmq.has_statistics(),
             has_cluster_name=self._options.rollback or bool(self._rabbitmq.cluster_name()),

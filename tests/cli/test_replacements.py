@@ -11,10 +11,16 @@ from amqbroker.cli.replacements import REPLACEMENTS
 from amqbroker.config import environment_variables
 
 KNOWN = Path(__file__).parent / "rabbitmq" / "known.txt"
+# The commands that the source of RabbitMQ 4.4 adds to the recorded ones.
+NEWER = (
+    *("grow_to_count", "transfer_leadership"),
+    *("list_channel_interceptors", "set_channel_interceptor_priorities"),
+    *("sole_connection_force_delete", "sole_connection_status"),
+)
 
 
 def test_every_rabbitmq_command_exists_or_has_a_replacement_hint() -> None:
-    known = KNOWN.read_text(encoding="utf-8").split()
+    known = [*KNOWN.read_text(encoding="utf-8").split(), *NEWER]
     there = {*rabbitmqctl.commands, *ctl.commands, *REPLACEMENTS}
     assert [name for name in known if name not in there] == []
     assert [name for name in REPLACEMENTS if name not in known] == []

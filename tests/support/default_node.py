@@ -8,6 +8,9 @@ from amqbroker.config import Config
 from amqbroker.management.access import users
 from tests.support.node import MemoryNode
 
+# RabbitMQ's PBKDF2 hash of "blue river".
+PBKDF2_HASH = "MDEyMzQ1Njc4OWFiY2RlZlbXjmdvyiMa/UlfPclsmIZy8x/0a22eRuZxWwXGuidW"
+
 
 class DefaultNode(MemoryNode):
     """A node with the default configuration, whose first start creates `guest` and `/`."""

@@ -33,7 +33,7 @@ from amqbroker.api.listings.samples import (
     vhost_totals,
 )
 from amqbroker.auth.passwords import rabbit_hash
-from amqbroker.auth.users import INTERNAL
+from amqbroker.auth.users import INTERNAL, User
 from amqbroker.config.hashes import RABBIT_SALT_SIZE, stored_hash
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.access.users import check_user, replacing_limits
@@ -162,16 +162,20 @@ async def unprotect_vhost(api: Api, request: Request) -> Response:
 # Users.
 
 
+def _shown_user(user: User) -> Item:
+    return user_item(user) | {"has_password": user.password_hash is not None}
+
+
 def _user_item_or_404(api: Api, name: str) -> Item:
     user = api.broker.users.get(name)
     if user is None:
         raise not_found()
-    return user_item(user)
+    return _shown_user(user)
 
 
 async def users(api: Api, request: Request) -> Response:
     """List all users."""
-    found = [user_item(user) for _, user in sorted(api.broker.users.users.items())]
+    found = [_shown_user(user) for _, user in sorted(api.broker.users.users.items())]
     return Response(await render_list(api.pacer, found, request))
 
 
@@ -180,7 +184,7 @@ async def users_without_permissions(api: Api, request: Request) -> Response:
     all_users = sorted(api.broker.users.users.items())
     return Response(
         await render_list(
-            api.pacer, [user_item(user) for _, user in all_users if not user.permissions], request
+            api.pacer, [_shown_user(user) for _, user in all_users if not user.permissions], request
         )
     )
 
@@ -228,8 +232,19 @@ def _changed_login(fields: JsonFields, current: str) -> Item:
 
 async def hash_password(_api: Api, request: Request) -> Response:
     """Return a hash of the password in RabbitMQ's format."""
-    password = request.path_param("password").encode("utf-8", "surrogateescape")
-    return Response({"ok": rabbit_hash(password, os.urandom(RABBIT_SALT_SIZE))})
+    return _hash_response(request.path_param("password"))
+
+
+async def hash_posted_password(_api: Api, request: Request) -> Response:
+    """Return a hash of the password in RabbitMQ's format, and keep the password out of the URL."""
+    if not (password := request.document().text("password")):
+        raise bad_request("password must be a string that is not empty")
+    return _hash_response(password)
+
+
+def _hash_response(password: str) -> Response:
+    encoded = password.encode("utf-8", "surrogateescape")
+    return Response({"ok": rabbit_hash(encoded, os.urandom(RABBIT_SALT_SIZE))})
 
 
 async def delete_user(api: Api, request: Request) -> Response:

@@ -124,6 +124,7 @@ PARAMETER: Final = record("value", value={})
 LIMIT: Final = record(
     value=integer("The value of the limit `name`, such as `max-connections`. -1 is unlimited.")
 )
+PASSWORD: Final = record("password", password=text())
 LOGIN: Final = record("username", "password", username=text(), password=text())
 
 _ONE_OR_MORE: Final = ["string", "array"]

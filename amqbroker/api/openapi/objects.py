@@ -369,6 +369,7 @@ USER: Final = named(
     name=text(),
     tags=texts(),
     limits=counts(),
+    has_password=flag(),
     **alike(
         "password_hash hashing_algorithm",
         text("In RabbitMQ's format. An argon2id hash is in base64 too."),

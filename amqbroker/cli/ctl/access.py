@@ -153,17 +153,22 @@ def _authenticate(name: str, password: str | None) -> None:
     print_info(f"the password of user '{name}' is correct")
 
 
-def _hash_password(password: str | None) -> None:
-    from amqbroker.auth.passwords import SALT_SIZE, hash_password, rabbit_hash
+def _hash_password(password: str | None, hashing_algorithm: str | None) -> None:
+    from amqbroker.auth import passwords
 
+    algorithm = (hashing_algorithm or "sha256").lower().replace("sha-", "sha").replace("-", "_")
+    if algorithm not in passwords.RABBIT_ALGORITHMS:
+        raise click.UsageError(f"unsupported hashing algorithm: {hashing_algorithm}")
     given = _read_password(password)
     if not given:
         raise click.UsageError("the password must not be empty")
     encoded = given.encode("utf-8", "surrogateescape")
     # Scripts put the output of rabbitmqctl into definitions, as a hash of RabbitMQ's.
-    is_own = "ctl" in click.get_current_context().command_path.split()
-    salt = os.urandom(SALT_SIZE)
-    click.echo(hash_password(encoded, salt) if is_own else rabbit_hash(encoded, salt[:4]))
+    if hashing_algorithm is None and "ctl" in click.get_current_context().command_path.split():
+        click.echo(passwords.hash_password(encoded, os.urandom(passwords.SALT_SIZE)))
+    else:
+        salt = os.urandom(passwords.rabbit_salt_size(algorithm))
+        click.echo(passwords.rabbit_hash(encoded, salt, algorithm))
 
 
 _password_command(
@@ -191,6 +196,11 @@ _command(
     "setting or a definitions file. Does not require a running broker.",
     _hash_password,
     PASSWORD,
+    click.option(
+        "--hashing-algorithm",
+        metavar="NAME",
+        help="Print one of RabbitMQ's hashes: sha256, sha512, md5 or pbkdf2_sha256.",
+    ),
 )
 
 _change_command(

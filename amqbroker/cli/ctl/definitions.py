@@ -85,15 +85,14 @@ def export_definitions(version: Version | None, vhost: str, file: str) -> None:
 
 def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
     """Return the definitions that RabbitMQ accepts, and report what else a rollback needs."""
-    from amqbroker.management.definitions.export import has_native_hash
-    from amqbroker.management.definitions.rollback import Rollback
+    from amqbroker.management.definitions.rollback import Rollback, has_unreadable_hash
 
     rollback = Rollback(document, version)
     lines = [f"omitted {text}" for text in rollback.omissions] + rollback.schedule_warnings()
     lines += [
         f"user '{user['name']}' needs a new password, because RabbitMQ cannot read its hash"
         for user in document.get("users", ())
-        if has_native_hash(user)
+        if has_unreadable_hash(user, version)
     ]
     lines += [f"RabbitMQ needs the plugin {name}" for name in rollback.required_plugins()]
     print_warnings(lines)

@@ -13,7 +13,7 @@ from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.commands.cleanup import wait_for_running_deletions
 from amqbroker.commands.planning.planner import IS_FORESEEN, Planner, rows_of
 from amqbroker.commands.registry import BAD_DATA, Commands, On, Rows
-from amqbroker.config.hashes import is_argon2, shown_hash
+from amqbroker.config.hashes import is_slow, shown_hash
 from amqbroker.management.access.users import find_user
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError
@@ -110,8 +110,8 @@ class ApplyCommand:
             stored = self._runner.node.broker.users.password_hash(str(fields.get("name"))) or ""
             is_omitted = bool(stored) and fields.keys().isdisjoint(PASSWORD_FIELDS)
             password = fields.pop("password", None)
-            is_slow = is_text(password) and is_argon2(stored) and not fields.get("password_hash")
-            is_same = is_slow and await anyio.to_thread.run_sync(verify, stored, password.encode())
+            verifies = is_text(password) and is_slow(stored) and not fields.get("password_hash")
+            is_same = verifies and await anyio.to_thread.run_sync(verify, stored, password.encode())
             kept = fields | {"password_hash": shown_hash(stored)}
             users.append(kept if is_omitted or is_same else entry)
         return document | {"users": users}

@@ -29,6 +29,7 @@ from mypy_extensions import i64
 
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import User
+from amqbroker.config.hashes import is_pbkdf2
 from amqbroker.core.topology.deletion_intents import INTENTS_FIELD
 from amqbroker.exchanges.base import Binding, Destination, Exchange, Table
 from amqbroker.queues.replication.placement import Placement
@@ -37,6 +38,7 @@ from amqbroker.queues.rules.settings import Settings
 from amqbroker.releases import (
     DELETION_INTENTS_RELEASE,
     NON_DURABLE_REPLICAS_RELEASE,
+    PBKDF2_RELEASE,
     PROTECTION_FIELD,
     PUBLISH_LIMITS,
     release_for,
@@ -188,6 +190,7 @@ def user_value(user: User) -> bytes:
     Permissions map a virtual host to [configure, write, read]. Topic permissions map a virtual host
     and an exchange to [write, read].
     """
+    needs = {REQUIRED_RELEASE_FIELD: PBKDF2_RELEASE} if is_pbkdf2(user.password_hash or "") else {}
     return encode(
         {
             "password_hash": user.password_hash,
@@ -206,6 +209,7 @@ def user_value(user: User) -> bytes:
             "max_connections": user.max_connections,
             "max_channels": user.max_channels,
             **_publish_limit_fields(user.publish_limit),
+            **needs,
         }
     )
 

@@ -17,11 +17,12 @@ from typing import Final
 
 from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.users import NO_LIMIT, User, parse_qualified_name
-from amqbroker.config.hashes import stored_hash
+from amqbroker.config.hashes import is_pbkdf2, stored_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.apply_config import is_configured_user
 from amqbroker.core.definitions.user_changes import install_user, uninstall_user
+from amqbroker.core.older_nodes import unsupported_reason
 from amqbroker.exchanges.base import Table
 from amqbroker.management.access.limits import (
     ALL,
@@ -32,7 +33,7 @@ from amqbroker.management.access.limits import (
 )
 from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, REFUSED, ManagementError
 from amqbroker.management.lookup import check_name, check_tags, find_vhost
-from amqbroker.releases import PUBLISH_LIMITS
+from amqbroker.releases import PBKDF2_RELEASE, PUBLISH_LIMITS
 from amqbroker.runtime import log
 
 MAX_CONNECTIONS: Final = "max-connections"
@@ -76,6 +77,12 @@ def check_user(
     check_limits_supported(broker, active_limits(checked_limits("user-limits", limits, LIMITS)))
 
 
+def check_hash_supported(broker: Broker, stored: str | None) -> None:
+    """Raise `ManagementError` for a password hash that some cluster node may not support."""
+    if is_pbkdf2(stored or "") and (reason := unsupported_reason(broker.cluster, PBKDF2_RELEASE)):
+        raise ManagementError(REFUSED, f"a PBKDF2 password hash: {reason}")
+
+
 def replacing_limits(user: User | None, limits: Mapping[str, object]) -> dict[str, object]:
     """Return the changes after which a user has exactly these limits, for `set_user_limits`."""
     current = {} if user is None else limits_of(user)
@@ -85,6 +92,7 @@ def replacing_limits(user: User | None, limits: Mapping[str, object]) -> dict[st
 def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequence[str] = ()) -> int:
     """Create a user without permissions. Without a hash, only certificate login is possible."""
     check_user(broker, name, tags, {})
+    check_hash_supported(broker, password_hash)
     if broker.users.get(name) is not None:
         raise ManagementError(REFUSED, f'User "{name}" already exists')
     try:
@@ -109,6 +117,7 @@ def delete_user(broker: Broker, name: str) -> int:
 def change_password(broker: Broker, name: str, password_hash: str) -> int:
     """Change a user's password. Existing connections stay open."""
     user = _internal_user(broker, name)
+    check_hash_supported(broker, password_hash)
     try:
         user.set_password_hash(stored_hash(password_hash))
     except ValueError as error:

@@ -17,11 +17,12 @@ from typing import Any, Final, final
 from amqbroker.auth.passwords import (
     RABBIT_PREFIX,
     hashing_algorithm,
+    is_known_algorithm,
     names_algorithm,
     rabbit_hash,
     verify,
 )
-from amqbroker.config.hashes import check_hash, is_argon2, stored_hash
+from amqbroker.config.hashes import check_hash, is_argon2, is_slow, stored_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import policy_changes
 from amqbroker.core.names import queue_resource
@@ -178,9 +179,8 @@ class AccessChecker:
             reader.add_error("password", "cannot be combined with password_hash")
         if password:
             # Keep the current hash if it matches the password, because a new salt would look like a
-            # password change. Argon2 hashes are too slow to verify here, so they are always
-            # replaced.
-            if current and not is_argon2(current) and verify(current, password.encode()):
+            # password change. A slow hash cannot be verified here, so it is always replaced.
+            if current and not is_slow(current) and verify(current, password.encode()):
                 return current
             # The file holds the password in plain text, so a slow hash would protect nothing.
             return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
@@ -189,12 +189,19 @@ class AccessChecker:
         return self._checked_hash(reader, "password_hash", stored)
 
     def _checked_hash(self, reader: EntryReader, key: str, stored: str) -> str | None:
+        algorithm = reader.text("hashing_algorithm", "")
+        # In a handwritten file, an unknown name is more likely a mistake than a plugin's module.
+        is_known = is_argon2(stored) or is_known_algorithm(algorithm)
+        if self._plan.is_foreign_export and not is_known:
+            text = "the user has no password, because its hashing algorithm is unknown: set one"
+            self._plan.add_note(reader, text)
+            return None
         try:
             check_hash(stored)
         except ValueError as error:
             reader.add_error(key, str(error))
             return None
-        algorithm = reader.text("hashing_algorithm", "")
+        _run_validator(reader, key, users.check_hash_supported, self._broker, stored)
         found = hashing_algorithm(stored)
         if not is_argon2(stored) and not names_algorithm(algorithm, stored):
             known = algorithm.startswith(RABBIT_PREFIX)

@@ -64,6 +64,7 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
 FOREIGN_FIELDS: Final = ("description", "limits", "lavinmq_version")
 FOREIGN_KEYS: Final = {
     "vhosts": ("dir", "tracing", "cluster_state"),
+    "users": ("has_password",),
     "bindings": ("properties_key",),
 }
 # Top-level keys with this prefix hold YAML anchors, as in Compose files.

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, final
 
+from amqbroker.config.hashes import DEFAULT_ALGORITHM, is_argon2, is_pbkdf2, stored_hash
 from amqbroker.management.definitions.policy_targets import (
     OPERATOR_POLICY,
     TYPE_OF_TARGET,
@@ -22,8 +23,10 @@ from amqbroker.management.definitions.policy_targets import (
 from amqbroker.queue_options import AMQBROKER, CLASSIC, POLICY_KEYS
 from amqbroker.queues.rules.policies import QUEUES
 from amqbroker.rabbitmq_versions import (
+    HAS_MODULUS_HASH,
     HAS_TYPED_POLICIES,
     PROTECTS_VHOSTS,
+    READS_PBKDF2,
     REJECTED_ARGUMENTS,
     REJECTED_KEYS,
     REJECTED_OPERATOR_KEYS,
@@ -54,6 +57,12 @@ _PLUGINS: Final = {
 }
 
 
+def has_unreadable_hash(user: Item, version: Version) -> bool:
+    """Return whether an exported user has a hash with which this RabbitMQ admits nobody."""
+    stored = stored_hash(str(user.get("password_hash")))
+    return is_argon2(stored) or (is_pbkdf2(stored) and not READS_PBKDF2.has(version))
+
+
 @final
 class Rollback:
     """A copy of exported definitions that a version of RabbitMQ accepts.
@@ -80,7 +89,10 @@ class Rollback:
 
     def required_plugins(self) -> list[str]:
         """Return the plugins that RabbitMQ needs in order to import the document."""
-        return sorted({_PLUGINS[name] for name in self._features() if name in _PLUGINS})
+        features = _PLUGINS.keys() & set(self._features())
+        if HAS_MODULUS_HASH.has(self._version):
+            features.discard("x-modulus-hash")
+        return sorted({_PLUGINS[name] for name in features})
 
     def schedule_warnings(self) -> list[str]:
         """Return a warning for each queue whose messages RabbitMQ would deliver early."""
@@ -105,6 +117,9 @@ class Rollback:
         return [{**vhost, "metadata": metadata}]
 
     def _adapt_user(self, user: Item) -> list[Item]:
+        if has_unreadable_hash(user, self._version):
+            # An algorithm that RabbitMQ lacks can fail the whole import.
+            user = user | {"hashing_algorithm": DEFAULT_ALGORITHM}
         return [{**user, "limits": self._accepted(f"user '{user['name']}'", user["limits"])}]
 
     def _adapt_policy(self, policy: Item) -> list[Item]:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.management.access.vhosts import MAX_CONNECTIONS
-from amqbroker.management.definitions.export import has_native_hash
+from amqbroker.management.definitions.rollback import has_unreadable_hash
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.migration.brokers.clients import ShovelConnection
 from amqbroker.migration.links.changes import needs_protection
@@ -47,6 +47,7 @@ from amqbroker.migration.planning.comparison import diverted
 from amqbroker.migration.planning.inflow import overflowing_queues
 from amqbroker.migration.planning.plan import Plan
 from amqbroker.queues.frameworks import CELERY_DELAY_PREFIX
+from amqbroker.rabbitmq_versions import NEWEST_VERSION, Version
 from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.spec import InvalidLinkError
@@ -114,6 +115,7 @@ class Survey:
     rabbitmq_shovels: list[Item] | None
     has_statistics: bool
     delayed_counts: Mapping[QueueKey, int | None]
+    rabbitmq_version: Version = NEWEST_VERSION
     # Whether all nodes of the source use the same cluster name.
     has_cluster_name: bool = True
     # RabbitMQ's queues and exchanges, by kind and key.
@@ -454,7 +456,7 @@ class Survey:
             if has_unusable_hash(user):
                 text = "its password hash is unusable; change or clear its password at the source"
                 yield Risk("user", key, ALWAYS, text)
-            elif self.is_rollback and has_native_hash(user):
+            elif self.is_rollback and has_unreadable_hash(user, self.rabbitmq_version):
                 text = "RabbitMQ cannot read its password hash; set its password there"
                 yield Risk("user", key, NEVER, text)
 

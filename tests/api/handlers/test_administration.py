@@ -86,3 +86,17 @@ def test_a_protected_virtual_host_cannot_be_deleted(api):
     assert api.ask("DELETE", "vhosts/kept")[0] == 412
     assert api.ask("DELETE", "vhosts/kept/deletion/protection") == (204, None)
     assert api.ask("DELETE", "vhosts/kept") == (204, None)
+
+
+def test_a_posted_password_is_hashed(api):
+    status, hashed = api.ask("POST", "auth/hash_password", {"password": "eve"})
+    assert status == 200
+    assert api.put("users/eve", {"password_hash": hashed["ok"], "tags": "management"}) == 201
+    assert api.as_user("eve").get("whoami")["name"] == "eve"
+    assert api.as_user("eve").ask("POST", "auth/hash_password", {"password": "x"})[0] == 401
+    assert api.ask("POST", "auth/hash_password", {})[0] == 400
+
+
+def test_a_user_says_whether_it_has_a_password(api):
+    assert api.put("users/joe", {"password_hash": "", "tags": ""}) == 201
+    assert [api.get(f"users/{name}")["has_password"] for name in ("guest", "joe")] == [True, False]

@@ -7,6 +7,7 @@ from amqbroker.commands.planning.apply import ApplyCommand
 from amqbroker.management.errors import ManagementError
 from tests.operator.world import VHOSTS, shovel
 from tests.support.admin.plans import binding, losses, queue, spared, summary
+from tests.support.default_node import PBKDF2_HASH
 from tests.support.polling import wait_until
 
 
@@ -142,6 +143,12 @@ def test_what_an_import_has_stored_is_accepted(site):
     links = [{"vhost": "/", "component": "shovel", "name": "s", "value": {}}]
     site.run("import_definitions", definitions={"policies": policies, "parameters": links})
     assert site.apply(site.http("GET", "definitions")[1], "")["changes"] == []
+
+
+@pytest.mark.long
+def test_a_password_that_matches_a_pbkdf2_hash_is_no_change(site):
+    site.run("add_user", name="ann", password_hash=PBKDF2_HASH)
+    assert site.apply({"users": [{"name": "ann", "password": "blue river"}]}, "")["changes"] == []
 
 
 def test_a_user_keeps_a_password_that_the_file_omits(site):

@@ -9,9 +9,10 @@ from itertools import count
 import pika
 import pytest
 
-from amqbroker.releases import OLDEST_PEER_RELEASE, release_name
+from amqbroker.releases import OLDEST_PEER_RELEASE, PBKDF2_RELEASE, release_name
 from tests.promises.releases import MissingHistory, released_python
 from tests.support.cluster.processes import SECRET, Processes, run
+from tests.support.default_node import PBKDF2_HASH
 from tests.support.polling import wait_until
 from tests.support.ports import free_port
 from tests.support.process import BrokerProcess
@@ -204,3 +205,18 @@ def test_a_dry_run_never_takes_effect_beside_the_previous_release(tmp_path, zook
             for node in old, new:
                 assert "dry run" in run(node, *command, "--dry-run", code=None)
         assert counts() == before
+
+
+@pytest.mark.skipif(OLDEST_PEER_RELEASE >= PBKDF2_RELEASE, reason="every peer verifies PBKDF2")
+def test_a_pbkdf2_hash_never_reaches_the_previous_release(tmp_path, zookeeper):
+    user = {"name": "app", "password_hash": PBKDF2_HASH}
+    (export := tmp_path / "users.json").write_text(json.dumps({"users": [user]}))
+    with Processes(tmp_path, zookeeper) as cluster, ExitStack() as stack:
+        old = stack.enter_context(start_previous_release(cluster, "old", tmp_path))
+        new = cluster.start("new")
+        run(new, "import_definitions", str(export), code=None)
+        run(new, "add_user", "app", "--pre-hashed-password", PBKDF2_HASH, code=None)
+        file = tmp_path / "new.json"
+        file.write_text(json.dumps(json.loads(file.read_text()) | {"users": [user]}))
+        assert "runs the older version" in run(new, "reload", code=None)
+        assert "app" not in run(old, "list_users")

@@ -146,7 +146,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
     ),
     (
         {"users": [{"name": "u", "password_hash": "x"}]},
-        "users[0].password_hash: invalid password hash: expected base64 of 20, 36 or 68 "
+        "users[0].password_hash: invalid password hash: expected base64 of 20, 36, 48 or 68 "
         "bytes (RabbitMQ) or $argon2id$...",
     ),
     (

@@ -103,3 +103,9 @@ def test_an_old_version_gets_a_typed_policy_only_if_its_keys_confine_it(key, exp
     rollback = Rollback(export(policies=[policy]), (3, 10))
     assert [each["apply-to"] for each in rollback.document["policies"]] == expected
     assert bool(rollback.omissions) == (not expected)
+
+
+def test_the_modulus_exchange_needs_no_plugin_from_4_3_on():
+    document = export(exchanges=[{"type": "x-modulus-hash"}])
+    needed = [Rollback(document, version).required_plugins() for version in ((4, 2), (4, 3))]
+    assert needed == [["rabbitmq_sharding"], []]

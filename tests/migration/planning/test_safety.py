@@ -7,6 +7,7 @@ from amqbroker.migration.objects.queues import QueueKey, QueueState
 from amqbroker.migration.objects.routes import Route
 from amqbroker.migration.planning.plan import Plan
 from amqbroker.migration.planning.safety import Survey, refusal
+from tests.support.default_node import PBKDF2_HASH
 
 EXCLUSIVE = QueueState(is_exclusive=True)
 EXPIRING = QueueState(consumers=1, policy={"message-ttl": 5000})
@@ -226,3 +227,28 @@ def test_a_rollback_expects_rejections_only_near_the_limit(here, there, may_reje
     for own, other in ((policy, {}), ({}, policy)):
         source = QueueState(messages=here, policy=own)
         assert source.may_be_rejected_by(QueueState(messages=there, policy=other)) == may_reject
+
+
+@pytest.mark.parametrize(("version", "names"), [((4, 3), ["app"]), ((4, 4), [])])
+def test_a_rollback_names_the_users_whose_hash_rabbitmq_cannot_read(version, names):
+    users = [{"name": "app", "password_hash": PBKDF2_HASH}]
+    definitions = {"users": users, "parameters": [], "exchanges": [], "policies": []}
+    plan = Plan(
+        definitions=definitions,
+        source_queues={},
+        destination_queues={},
+        user="",
+        missing_types=set(),
+        routes=set(),
+    )
+    survey = Survey(
+        plan=plan,
+        is_rollback=True,
+        vhost="",
+        destination_definitions={"exchanges": []},
+        rabbitmq_shovels=[],
+        has_statistics=True,
+        delayed_counts={},
+        rabbitmq_version=version,
+    )
+    assert [risk.key.name for risk in survey.risks()] == names
