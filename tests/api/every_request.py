@@ -163,6 +163,7 @@ def change_everything(api):
     api.do("POST", "definitions", {"queues": []})
     api.do("POST", "definitions/v", {"queues": []})
     api.do("POST", "users/bulk-delete", {"users": ["missing"]})
+    api.do("POST", "auth/hash_password", {"password": "p"})
     for address in (
         "queues/v/q/contents?report=true",
         "shovels/vhost/v/n",

@@ -133,6 +133,7 @@ HANDLERS = _table(
     (LOOKS, "queue", "count plan search"),
     (CHANGES, "queue", "apply_definitions"),
     (LOOKS, "flag", "enable_feature_flag"),
+    (LOOKS, "user", "hash_posted_password"),
     (CREATES, "queue", "declare_queue"),
     (CREATES, "exchange", "declare_exchange"),
     (CREATES, "user", "put_user"),
