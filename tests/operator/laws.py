@@ -31,7 +31,9 @@ def violations(world, call, before, after):
         effect = rules.LOOKS
     if call.outcome == BROKEN:
         yield 4, f"an internal error: {str(call.output)[:300]}"
-    if stopped := re.search(r"moved so far: ([1-9]\d*)", str(call.output)):
+    stopped = re.search(r"moved so far: ([1-9]\d*)", str(call.output))
+    # A list of moves repeats the errors of earlier ones.
+    if stopped and effect is not rules.LOOKS:
         yield from _stopped_move(int(stopped[1]), before, after)
     elif after != before and (call.outcome == REFUSED or effect is rules.LOOKS):
         difference = changes(before.facts(), after.facts())
