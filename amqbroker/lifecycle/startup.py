@@ -345,6 +345,11 @@ def _open_directory(config: Config, data_dir: Path, config_dir: Path | None) -> 
         directory.close()
         raise
     directory.writer.allows_direct_writes = config.store.small_writes == "direct"
+    if directory.recovered.may_be_outdated:
+        logger.warning(
+            "the data directory may be an outdated copy, so its messages count as redelivered: %s",
+            directory.origin.reason,
+        )
     if keyring is not None:
         logger.info("new data is encrypted with key %s", keyring.key_ids[0])
     if warning := key_file_warning(config.encryption):

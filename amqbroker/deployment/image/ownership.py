@@ -50,7 +50,7 @@ def _take_over(data: Path, user: pwd.struct_passwd) -> None:
     for _, _, files, directory in os.fwalk(data, topdown=False):
         for name in (*files, "."):
             with suppress(OSError):
-                # Even a chown to the same owner makes the data look copied (store/io/origin.py).
+                # Even a chown to the same owner can make the data look copied (store/io/origin.py).
                 found = os.lstat(name, dir_fd=directory)
                 if (found.st_uid, found.st_gid) != owner:
                     os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)

@@ -5,7 +5,7 @@ since, and its streams' next offsets may have been used. Its own contents cannot
 evidence comes from outside:
 
     a copy of the files    The file `origin` holds its own inode number, which a copy changes. The
-                           copy may get the same number, but not the same change time.
+                           copy may get the same number, but it is created after its last write.
     a reverted snapshot    The *progress table* on a memory file system has the newest run and the
                            last synced block of each directory.
 
@@ -14,6 +14,7 @@ A start that finds evidence leaves it in place until its first batch has stored 
 
 from __future__ import annotations
 
+import ctypes
 import mmap
 import os
 import stat
@@ -36,6 +37,39 @@ TABLE_NAME: Final = "progress"
 ROW: Final = Struct(f">{ID_BYTES}sqq")
 # The id selects the row. Rows are never freed, so the table needs a fixed size.
 ROW_COUNT: Final = 1 << 16
+# Linux's `struct statx`, of which we read the mask of valid fields, and the birth time.
+STATX: Final = Struct("=I76xqI164x")
+STATX_BTIME: Final = 0x800
+AT_FDCWD: Final = -100
+
+
+def birth_time_ns(path: Path) -> int:
+    """Return when a file was created, or 0 if that is unknown.
+
+    macOS is omitted, because a copy that sets an earlier modification time also moves that time.
+    """
+    statx, found = (
+        getattr(ctypes.CDLL(None), "statx", None),
+        ctypes.create_string_buffer(STATX.size),
+    )
+    if statx is None or statx(AT_FDCWD, bytes(path), 0, STATX_BTIME, found) != 0:
+        return 0
+    mask, seconds, nanoseconds = STATX.unpack(found.raw)
+    return int(seconds * 10**9 + nanoseconds) if mask & STATX_BTIME else 0
+
+
+def _doubt_about_times(path: Path, status: os.stat_result) -> str:
+    """Return why a file's times suggest that it is a copy, or "" if they do not."""
+    if born_ns := birth_time_ns(path):
+        is_younger = born_ns > status.st_mtime_ns
+        return f"the birth time of {path} is later than its last write" if is_younger else ""
+    # Kubernetes makes all files writable for their group whenever it starts a pod.
+    if status.st_ctime_ns == status.st_mtime_ns or status.st_mode & stat.S_IWGRP:
+        return ""
+    return (
+        f"{path} has no birth time, and its change time is not that of its last write, as after a "
+        "copy, a chown or a new SELinux label"
+    )
 
 
 def mark_as_copy(directory: Path) -> None:
@@ -56,6 +90,8 @@ class Origin:
         self._file_number = 0
         self._is_renewed = False
         self.evidence = Evidence()
+        # The evidence in words, for the log.
+        self.reason = "its journal ends before the last block that was synced on this machine"
         self._id = self._read_origin()
         self._read_row()
 
@@ -65,13 +101,18 @@ class Origin:
             content, status = path.read_bytes(), path.stat()
             if len(content) == ORIGIN.size:
                 inode, history_id = ORIGIN.unpack(content)
-                self.evidence.is_copy = inode != status.st_ino
-                # Kubernetes makes all files writable for their group whenever it starts a pod.
-                is_shared = status.st_mode & stat.S_IWGRP != 0
-                is_touched = status.st_ctime_ns != status.st_mtime_ns
-                self.evidence.may_be_copy = is_touched and not is_shared
+                if inode != status.st_ino:
+                    self.evidence.is_copy = True
+                    self.reason = (
+                        f"{path} has the inode number {status.st_ino} instead of {inode}"
+                        if inode
+                        else "it has been restored"
+                    )
+                elif doubt := _doubt_about_times(path, status):
+                    self.evidence.may_be_copy, self.reason = True, doubt
                 return bytes(history_id)
-        self.evidence.is_copy = os.path.exists(self._directory / BACKUP_NOTE_NAME)
+        if os.path.exists(self._directory / BACKUP_NOTE_NAME):
+            self.evidence.is_copy, self.reason = True, "it is a backup"
         # This id is the same again if the directory is reverted to its present state.
         with suppress(OSError):
             seeds = (self._directory / SEEDS_NAME).read_bytes()

@@ -1,15 +1,19 @@
 """A copied or reverted data directory marks its repeats, and reuses no stream offset."""
 
 import os
+import re
 import shutil
+import subprocess
 
 import pytest
 from click.testing import CliRunner
 
 from amqbroker.cli import main
 from amqbroker.store.directory import ORIGIN_NAME
-from amqbroker.store.io import files
+from amqbroker.store.io import files, origin
 from amqbroker.store.io.files import open_data_directory
+from amqbroker.testing import broker as broker_in_thread
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 from tests.support.process import broker_process
 
@@ -49,13 +53,13 @@ def copy(source, target):
 
 def roll_back(data, snapshot):
     """Revert a directory as its file system would, which leaves no trace in `origin`."""
-    origin = (snapshot / ORIGIN_NAME).read_bytes() if (snapshot / ORIGIN_NAME).exists() else b""
+    record = (snapshot / ORIGIN_NAME).read_bytes() if (snapshot / ORIGIN_NAME).exists() else b""
     for path in data.iterdir():
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     copy(snapshot, data)
-    if origin:
+    if record:
         inode = (data / ORIGIN_NAME).stat().st_ino.to_bytes(8)
-        (data / ORIGIN_NAME).write_bytes(inode + origin[8:])
+        (data / ORIGIN_NAME).write_bytes(inode + record[8:])
 
 
 @pytest.mark.long
@@ -135,9 +139,69 @@ def test_after_a_reboot_only_a_copy_is_doubted(tmp_path, monkeypatch):
     assert verdict(data) == (False, False)
     copy(data, tmp_path / "copy")
     assert verdict(tmp_path / "copy") == (True, True)
-    # A copy with the original's inode number differs only in its change time.
-    os.utime(data / ORIGIN_NAME, (1, 1))
-    assert verdict(data) == (True, False)
+
+
+def copy_origin_with_its_inode_number(data):
+    """Leave `origin` as a copy does that keeps modification times and gets the same number."""
+    path = data / ORIGIN_NAME
+    earlier_ns = path.stat().st_mtime_ns - 10**9
+    os.utime(path, ns=(earlier_ns, earlier_ns))
+
+
+def change_only_the_change_time(data, mode=0o600):
+    """A chown, a hard link and a new SELinux label do the same."""
+    path = data / ORIGIN_NAME
+    path.chmod(mode)
+    while path.stat().st_ctime_ns == path.stat().st_mtime_ns:
+        path.chmod(mode)
+
+
+def test_the_birth_time_tells_a_copy_from_a_change_of_attributes(tmp_path):
+    verdict(tmp_path)
+    shown = subprocess.run(["stat", "-c", "%.9W", tmp_path / ORIGIN_NAME], capture_output=True)
+    if shown.returncode or not shown.stdout[:1].strip(b"0-?"):
+        pytest.skip("this file system has no birth times")
+    assert origin.birth_time_ns(tmp_path / ORIGIN_NAME) == int(re.sub(rb"\D", b"", shown.stdout))
+    change_only_the_change_time(tmp_path)
+    assert verdict(tmp_path) == (False, False)
+    copy_origin_with_its_inode_number(tmp_path)
+    change_only_the_change_time(tmp_path, 0o660)
+    assert verdict(tmp_path) == (True, False)
+
+
+@needs_interpreted
+def test_without_birth_times_the_change_time_decides(tmp_path, monkeypatch):
+    monkeypatch.setattr(origin, "birth_time_ns", lambda _: 0)
+    for _ in range(2):
+        assert verdict(tmp_path) == (False, False)
+    change_only_the_change_time(tmp_path)
+    assert verdict(tmp_path) == (True, False)
     # That is what a pod's fsGroup does.
-    (data / ORIGIN_NAME).chmod(0o660)
-    assert verdict(data) == (False, False)
+    change_only_the_change_time(tmp_path, 0o660)
+    assert verdict(tmp_path) == (False, False)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("evidence", ["inode number", "birth time", "journal ends", "restored"])
+def test_a_start_logs_its_evidence_once(tmp_path, caplog, evidence):
+    data, snapshot = tmp_path / "data", tmp_path / "snapshot"
+
+    def warnings(directory):
+        caplog.clear()
+        with broker_in_thread(data_dir=str(directory)):
+            return [line for line in caplog.messages if "outdated copy" in line]
+
+    assert warnings(data) == []
+    copy(data, snapshot)
+    assert warnings(data) == []
+    if evidence == "inode number":
+        data = snapshot
+    elif evidence == "birth time":
+        copy_origin_with_its_inode_number(data)
+    elif evidence == "journal ends":
+        roll_back(data, snapshot)
+    else:
+        origin.mark_as_copy(data)
+    (line,) = warnings(data)
+    assert evidence in line
+    assert warnings(data) == []
