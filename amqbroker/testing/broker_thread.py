@@ -20,6 +20,7 @@ from amqbroker.commands.registry import Commands
 from amqbroker.config import Config
 from amqbroker.lifecycle.cluster_service import Environment
 from amqbroker.lifecycle.startup import serve
+from amqbroker.queues.clock import CLOCK_STEP_S
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import Listeners
 
@@ -46,10 +47,25 @@ class ThreadEnvironment(Environment):
         self.clock_offset_s = ahead_s
         self.runner: Runner | None = None
         self.commands: Commands | None = None
+        self._wall_lead_s = 0.0
+        self.follow_wall_clock()
 
     def wall_time(self) -> float:
         """Return the wall-clock time, including the offset."""
-        return time.clock_gettime(time.CLOCK_REALTIME) + self.clock_offset_s
+        return self.clock() + self._wall_lead_s + self.clock_offset_s
+
+    def follow_wall_clock(self) -> None:
+        """Adopt the system's time, between two turns.
+
+        A server distrusts a jump forward. In a test, it is meant as time that has passed.
+        """
+        before, wall, after = self.clock(), time.clock_gettime(time.CLOCK_REALTIME), self.clock()
+        # A delay between these readings is no step.
+        step_s = min(max(self._wall_lead_s, wall - after), wall - before) - self._wall_lead_s
+        self._wall_lead_s += step_s
+        if step_s > CLOCK_STEP_S and self.runner is not None:
+            self.runner.node.check_clock(self.runner.now, suspended_s=step_s)
+            self.runner.end_turn()
 
     def on_start(self, runner: Runner, commands: Commands) -> None:
         """Keep references to the broker's runner and commands once it has started."""
@@ -63,6 +79,19 @@ class RealTimeLoop(asyncio.SelectorEventLoop):
         return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
+class WakingSelector(selectors.DefaultSelector):
+    """A selector that calls `on_wake` before the event loop handles the events."""
+
+    def __init__(self, on_wake: Callable[[], None]) -> None:
+        super().__init__()
+        self._on_wake = on_wake
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        events = super().select(timeout)
+        self._on_wake()
+        return events
+
+
 class BrokerThread:
     """A broker running in a background thread and controlled from the test's thread."""
 
@@ -70,7 +99,7 @@ class BrokerThread:
         self.config = config
         self.environment = environment
         self._stack = ExitStack()
-        self._portal: BlockingPortal = self._stack.enter_context(loop_in_thread())
+        self._portal = self._stack.enter_context(loop_in_thread(environment.follow_wall_clock))
         self._stop_event = self._portal.call(anyio.Event)
         self._listeners_future: Future[Listeners] = Future()
         self._serve_future = self._portal.start_task_soon(self._serve)
@@ -140,9 +169,9 @@ def temporary_data_dir() -> AbstractContextManager[str]:
 
 
 @contextmanager
-def loop_in_thread() -> Iterator[BlockingPortal]:
+def loop_in_thread(on_wake: Callable[[], None]) -> Iterator[BlockingPortal]:
     """Run an event loop in a background thread, and yield a portal to it."""
-    selector = selectors.DefaultSelector()
+    selector = WakingSelector(on_wake)
     options = {"loop_factory": lambda: RealTimeLoop(selector)}
     with start_blocking_portal("asyncio", options) as portal:
         _selectors.add(selector)
