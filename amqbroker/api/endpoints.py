@@ -257,7 +257,13 @@ SECTIONS: Final[dict[str, list[Endpoint]]] = {
         Endpoint(GET, ["nodes"], MONITORING, nodes.nodes, listing_of(objects.NODE)),
         Endpoint(GET, ["nodes/{name}"], MONITORING, nodes.node, object_of(objects.NODE)),
         Endpoint(GET, ["nodes/{name}/memory"], MONITORING,
-                 nodes.node_memory, Operation({200: record(memory=table("Bytes by category."))})),
+                 nodes.node_memory, Operation({200: record(memory=table(
+                     "Bytes by category. RabbitMQ's categories repeat the same bytes."))})),
+        Endpoint(GET, ["auth/attempts/{name}"], MONITORING,
+                 nodes.login_attempts, Operation({200: list_of(record(
+                     protocol=text("`amqp091` or `http`."), auth_attempts=integer("All logins."),
+                     auth_attempts_succeeded=integer("The accepted logins."),
+                     auth_attempts_failed=integer("The refused logins.")))})),
     ],
     "Health checks": [
         Endpoint(GET, ["health/checks/alarms"], MANAGEMENT, health.alarms, _CHECK),

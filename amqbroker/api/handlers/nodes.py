@@ -27,6 +27,22 @@ EXCHANGE_TYPE_ITEMS: Final = [
 ]
 # RabbitMQ's limit on Erlang processes. Monitoring tools compare `proc_used` against it.
 PROCESSES_MAX: Final = 1_048_576
+# Maps RabbitMQ's memory categories, all of which rabbitmqadmin 2 requires, to ours.
+RABBITMQ_MEMORY: Final = {
+    "connection_other": "connections buffers",
+    "connection_channels": "channels consumers unacked",
+    "queue_procs": "queues deduplication_ids",
+    "metadata_store": "bindings routes",
+    "binary": "messages",
+    "code": "base",
+    "allocated_unused": "unused",
+} | dict.fromkeys(
+    """connection_readers connection_writers quorum_queue_procs stream_queue_procs
+    stream_queue_replica_reader_procs stream_queue_coordinator_procs plugins other_proc metrics
+    mgmt_db mnesia quorum_ets metadata_store_ets other_ets msg_index atom other_system
+    reserved_unallocated""".split(),  # noqa: SIM905
+    "",
+)
 
 
 async def stats_by_node(
@@ -164,11 +180,33 @@ async def node(api: Api, request: Request) -> Response:
     raise not_found()
 
 
-async def node_memory(api: Api, request: Request) -> Response:
-    """Return a breakdown of a node's memory use."""
+async def _named_node_stats(api: Api, request: Request) -> Item:
     facts = (await stats_by_node(api)).get(request.path_param("name"))
     if facts is None:
         raise not_found()
-    total = {"rss": facts["memory_bytes"], "allocated": facts["memory_bytes"]}
+    return facts
+
+
+async def node_memory(api: Api, request: Request) -> Response:
+    """Return a breakdown of a node's memory use."""
+    facts = await _named_node_stats(api, request)
+    total = dict.fromkeys(("rss", "allocated", "erlang"), facts["memory_bytes"])
     parts = dict(facts["memory_parts"])
+    parts |= {key: sum(parts[x] for x in ours.split()) for key, ours in RABBITMQ_MEMORY.items()}
     return Response({"memory": {**parts, "strategy": "rss", "total": total}})
+
+
+async def login_attempts(api: Api, request: Request) -> Response:
+    """Count the logins on a node since its start, by protocol."""
+    logins = (await _named_node_stats(api, request))["logins"]
+    return Response(
+        [
+            {
+                "protocol": protocol,
+                "auth_attempts": succeeded + failed,
+                "auth_attempts_succeeded": succeeded,
+                "auth_attempts_failed": failed,
+            }
+            for protocol, (succeeded, failed) in logins.items()
+        ]
+    )

@@ -34,6 +34,41 @@ def test_the_overview_and_node_endpoints_report_totals_and_rates(api):
     assert api.get(f"nodes/{node['name']}/memory")["memory"]["queues"] == 0
 
 
+def test_the_memory_breakdown_has_the_keys_that_rabbitmqadmin_2_requires(api):
+    required = """connection_readers connection_writers connection_channels connection_other
+    queue_procs quorum_queue_procs stream_queue_procs stream_queue_replica_reader_procs
+    stream_queue_coordinator_procs plugins metadata_store other_proc metrics mgmt_db mnesia
+    quorum_ets metadata_store_ets other_ets binary msg_index code atom other_system
+    allocated_unused reserved_unallocated"""
+    api.put("queues/%2F/jobs", {})
+    memory = api.get(f"nodes/{api.get('overview')['node']}/memory")["memory"]
+    assert (memory.pop("strategy"), set(memory.pop("total"))) == (
+        "rss",
+        {"rss", "allocated", "erlang"},
+    )
+    theirs = {key: memory.pop(key) for key in required.split()}
+    assert theirs["queue_procs"] == memory["queues"] > 0
+    assert sum(theirs.values()) == sum(memory.values())
+
+
+def test_login_attempts_are_counted_by_protocol():
+    with broker(management=MANAGEMENT) as running:
+        for _ in range(2):
+            pika.BlockingConnection(pika.URLParameters(running.url)).close()
+        with pytest.raises(pika.exceptions.ProbableAuthenticationError):
+            pika.BlockingConnection(pika.URLParameters(running.url.replace(":guest@", ":wrong@")))
+        api = Api(running)
+        amqp, http = api.get(f"auth/attempts/{api.get('overview')['node']}")
+        assert amqp == {
+            "protocol": "amqp091",
+            "auth_attempts": 3,
+            "auth_attempts_succeeded": 2,
+            "auth_attempts_failed": 1,
+        }
+        assert (http["protocol"], http["auth_attempts_succeeded"] > 0) == ("http", True)
+        assert api.ask("GET", "auth/attempts/rabbit@elsewhere")[0] == 404
+
+
 def test_history_beyond_an_hour_has_one_sample_per_minute():
     with broker(management=MANAGEMENT) as running:
         pass_minutes(running)
