@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import Final, final
 
 from amqbroker.commands.registry import Commands, On, Result
@@ -13,6 +14,7 @@ from amqbroker.config.changes import (
 )
 from amqbroker.lifecycle.reload import ConfigReloader
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.plugins import EVENT_PLUGIN, missing_settings
 from amqbroker.server import logs
 from amqbroker.server.loop.runner import Runner
 
@@ -31,6 +33,7 @@ class ConfigCommands:
         commands.add(On.NAMED_NODE, self.reload)
         commands.add(On.NAMED_NODE, self.set_log_level)
         commands.add(On.NAMED_NODE, self.set_channel_max)
+        commands.add(On.LOCAL_NODE, self.set_plugins)
 
     async def reload(self) -> Result:
         """Reload the configuration file, the certificates and the keys."""
@@ -49,6 +52,12 @@ class ConfigCommands:
             "limits.channel_max set to %d by command, until the next start or reload", count
         )
         return {}
+
+    async def set_plugins(self, names: Sequence[str]) -> Result:
+        """Apply the list of enabled plugins, and return the plugins that lack a setting."""
+        broker = self._runner.node.broker
+        broker.has_event_plugin = EVENT_PLUGIN in names
+        return {"missing_settings": missing_settings(broker.config)}
 
     async def set_log_level(self, level: str) -> Result:
         """Set the log level, until the next restart or reload."""

@@ -73,6 +73,7 @@ from amqbroker.lifecycle.reload import ConfigReader, ConfigReloader
 from amqbroker.lifecycle.reload_commands import ConfigCommands
 from amqbroker.lifecycle.shutdown import CLOSE_TIMEOUT_S, stop_serving
 from amqbroker.lifecycle.startup_checks import pause_links_of_a_copy, warn_about_guest
+from amqbroker.management.plugins import EVENT_PLUGIN, plugin_names
 from amqbroker.message import HUGE_BODY_BYTES
 from amqbroker.node import Node
 from amqbroker.queues.paging.memory import THREADED_READ_BYTES
@@ -101,8 +102,11 @@ from amqbroker.server.sockets.stalled import StallDetector
 from amqbroker.server.systemd import notify_ready
 from amqbroker.server.tls.certificates import TlsError
 from amqbroker.server.traces.service import export_tasks
+from amqbroker.small_files import read_small_file
 from amqbroker.store.directory import ID_FILE_NAME, LOCK_NAME
+from amqbroker.store.disk import PLUGINS_FILE_NAME
 from amqbroker.store.io.files import DataDirectory, open_data_directory
+from amqbroker.text.decoding import decode_text
 from amqbroker.text.formats import format_host
 
 if TYPE_CHECKING:
@@ -364,6 +368,9 @@ def _make_runner(
     clock = environment.clock if local_node is None else cluster_clock
     node = make_node(config, directory, clock(), environment.wall_time, local_node)
     node.start_verification("" if local_node is None else ID_FILE_NAME)
+    with suppress(OSError, ValueError):
+        text = decode_text(read_small_file(directory.path / PLUGINS_FILE_NAME))
+        node.broker.has_event_plugin = EVENT_PLUGIN in plugin_names(text)
     # The lock file has just been written, so only a file system such as overlayfs refuses this.
     if directory.read_cached(LOCK_NAME, 0, 1) is None:
         node.broker.memory.read_bytes = THREADED_READ_BYTES

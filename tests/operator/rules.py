@@ -120,7 +120,7 @@ COMMANDS = _table(
         disable drain enable endangered_queues eval forget_cluster_node help is_enabled let_lead
         list migrate plan_rebalance post_upgrade rebalance rebalance_status reload renew_cluster
         report resume_listeners revive set set_alarm set_channel_max set_disk_free_limit
-        set_log_level set_vm_memory_high_watermark shutdown start_app stop stop_app
+        set_log_level set_plugins set_vm_memory_high_watermark shutdown start_app stop stop_app
         suspend_listeners take_over wait""",
     ),
 )

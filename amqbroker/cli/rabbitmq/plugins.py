@@ -1,7 +1,8 @@
 """The commands of `rabbitmq-plugins`.
 
-The supported plugins are built in and always active. The names that were explicitly enabled are
-recorded in the data directory, so that configuration management tools see their changes persist.
+The supported plugins are built in. The names that were explicitly enabled are recorded in the data
+directory, so that configuration management tools see their changes persist. The broker obeys that
+record only for the event exchange; other features are always active, or depend on settings.
 Any other plugin is reported as not found. In the image that replaces RabbitMQ's, the record is
 RabbitMQ's own file, which the next start obeys.
 """
@@ -11,23 +12,30 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
 from amqbroker import __version__, presence
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document
-from amqbroker.console.client import EXIT_DATA, EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
+from amqbroker.console.client import (
+    EXIT_DATA,
+    EXIT_SOFTWARE,
+    EXIT_UNAVAILABLE,
+    BrokerError,
+    data_dir,
+    request,
+)
+from amqbroker.console.output import print_warnings
 from amqbroker.deployment.image.container import Container
-from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
+from amqbroker.management.plugins import EVENT_PLUGIN, PLUGINS, UNLISTED_PLUGINS, plugin_names
 from amqbroker.small_files import read_small_file
 from amqbroker.store.disk import PLUGINS_FILE_NAME
 from amqbroker.text.decoding import decode_text
 
 # The image accepts these, because no client depends on them.
 DISPENSABLE_PLUGINS: Final = ("rabbitmq_top", "rabbitmq_tracing")
-NAME: Final = re.compile(r"\w+")
 
 
 def _plugins_file() -> Path:
@@ -39,7 +47,7 @@ def enabled_plugins() -> tuple[list[str], Path]:
     """Return the explicitly enabled plugins and the file that records them."""
     file = _plugins_file()
     try:
-        return NAME.findall(re.sub("%.*", "", decode_text(read_small_file(file)))), file
+        return plugin_names(decode_text(read_small_file(file))), file
     except OSError:
         return [], file
     except ValueError as error:
@@ -47,17 +55,30 @@ def enabled_plugins() -> tuple[list[str], Path]:
 
 
 def _save_enabled_plugins(names: list[str]) -> None:
-    """Record the enabled plugins, unless the data directory does not exist yet.
-
-    Skipping the record is harmless, because built-in plugins are always active.
-    """
+    """Record the enabled plugins, unless the data directory does not exist yet."""
     file = _plugins_file()
     try:
         if presence.is_dir(file.parent):
             file.write_text(f"[{','.join(names)}].\n", encoding="utf-8")
+        elif EVENT_PLUGIN in names:
+            advice = "run this again after the first start, or set auth.event_readers"
+            print_warnings([f"{EVENT_PLUGIN} stays off, as {file.parent} does not exist: {advice}"])
     except OSError as error:
         text = f"{file}: cannot be written: {error.strerror}"
         raise ToolError(EXIT_SOFTWARE, text) from None
+
+
+def _tell_broker(names: list[str]) -> None:
+    """Apply the plugins to a running broker, and warn about those that need a setting."""
+    try:
+        missing: Any = request("set_plugins", names=names)["missing_settings"]
+    except BrokerError as error:
+        if error.code != "unavailable":
+            print_warnings([f"the change applies at the broker's next start: {error.text}"])
+        return
+    for name in names:
+        if name in missing:
+            print_warnings([f"{name} stays off until the broker starts with {missing[name]} set"])
 
 
 def _require_known(plugins: tuple[str, ...]) -> list[str]:
@@ -95,6 +116,7 @@ def _update_enabled_plugins(call: Call, wanted: list[str]) -> Document:
     stopped = [name for name in before if name not in after]
     if started or stopped:
         _save_enabled_plugins(after)
+    _tell_broker(after)
     lines = ["All plugins have been disabled."]
     if after:
         lines = ["The following plugins have been configured:", *_indent_lines(after)]
@@ -192,7 +214,7 @@ PLUGIN_COMMANDS: Final = (
     ),
     Command(
         "disable",
-        "Mark plugins as disabled. Built-in features stay active.",
+        "Disable plugins. Built-in features stay active, but events need an administrator again.",
         "Disabling plugins on node {node}:\n{plugins}",
         _disable,
         *arguments("[plugins...]"),

@@ -7,6 +7,7 @@ from typing import Final
 from amqbroker.config import FirstStart
 from amqbroker.deployment.translation.management import is_management_enabled
 from amqbroker.deployment.translation.state import Entry, Translation, Verdict
+from amqbroker.management.plugins import EVENT_PLUGIN
 
 _FILE_KEYS: Final = "load_definitions management.load_definitions"
 _IMPORT_KEYS: Final = f"{_FILE_KEYS} definitions.**"
@@ -25,7 +26,7 @@ _DEFAULT_USER_KEYS: Final = (
 
 def translate_users(translation: Translation, has_internal_logins: bool) -> None:
     """Translate the default user, the definitions, and the restrictions on users."""
-    if plugin := (translation.plugins or {}).get("rabbitmq_event_exchange"):
+    if plugin := (translation.plugins or {}).get(EVENT_PLUGIN):
         translation.set("auth.event_readers", "permitted", plugin)
     loopback_users = _translate_loopback_users(translation)
     # In RabbitMQ's place, the users are known to be RabbitMQ's, and the broker warns about guest.

@@ -74,10 +74,13 @@ def check_new_binding(client: Client, source: Exchange) -> None:
     if source.name != EVENT_EXCHANGE or client.broker.config.auth.event_readers == "permitted":
         return
     user = client.user
-    if ADMINISTRATOR not in user.tags and user.source != LINK_USER:
+    if not (
+        ADMINISTRATOR in user.tags or user.source == LINK_USER or client.broker.has_event_plugin
+    ):
         resource = exchange_resource(source.name, client.vhost_name)
         raise access_refused(
             f"binding to {resource} refused for user '{user.name}', who is not an administrator"
+            " (see the setting auth.event_readers)"
         )
 
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pika
+import pytest
+
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.testing import Broker, broker
 from tests.support.admin.rabbitmqctl import invoke
@@ -65,3 +68,46 @@ def test_the_plugin_list_marks_explicit_and_implicit_plugins(running: Broker) ->
     assert f"[E*] {HASH}" in lines[4]
     assert "[e*] rabbitmq_delayed_message_exchange" in lines[5]
     assert invoke(running, "list", "(").exit_code == 64
+
+
+def refusal_of_a_listener(running: Broker) -> str:
+    url = running.url.replace("guest:guest@", "listener:secret@")
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+        channel = connection.channel()
+        queue = channel.queue_declare("", exclusive=True).method.queue
+        try:
+            channel.queue_bind(queue, "amq.rabbitmq.event", "queue.#")
+        except pika.exceptions.ChannelClosedByBroker as error:
+            return error.reply_text
+    return ""
+
+
+def test_the_event_plugin_admits_listeners_until_it_is_disabled(tmp_path: Path) -> None:
+    with broker(data_dir=str(tmp_path)) as running:
+        invoke(running, "add_user", "listener", "secret")
+        invoke(running, "set_permissions", "listener", ".*", ".*", ".*")
+        assert invoke(running, "enable", HASH).stderr == ""
+        assert "auth.event_readers" in refusal_of_a_listener(running)
+        assert invoke(running, "enable", EVENTS).stderr == ""
+        assert refusal_of_a_listener(running) == ""
+        running.restart()
+        assert refusal_of_a_listener(running) == ""
+        invoke(running, "disable", EVENTS)
+        assert refusal_of_a_listener(running)
+        running.restart()
+        assert refusal_of_a_listener(running)
+
+
+def test_the_event_plugin_is_not_silently_lost_without_a_data_directory(tmp_path: Path) -> None:
+    assert "auth.event_readers" in invoke(str(tmp_path / "none"), "enable", EVENTS).stderr
+
+
+@pytest.mark.parametrize("has_listeners", [False, True])
+def test_a_plugin_that_stays_off_names_its_setting(has_listeners: bool) -> None:
+    listeners = ["127.0.0.1:0"] * has_listeners
+    with broker(management={"listeners": listeners, "metrics_listeners": listeners}) as running:
+        result = invoke(running, "enable", "--all")
+    named = [line.split()[-2] for line in result.stderr.splitlines()]
+    logins = ["auth.http.user_path", "auth.oauth.resource_server_id", "tls.mechanisms"]
+    http = [] if has_listeners else ["management.listeners", "management.metrics_listeners"]
+    assert (result.exit_code, named) == (0, logins + http)
