@@ -110,6 +110,7 @@ def read_everything(api):
     channel = api.get("queues/v/n")["consumer_details"][0]["channel_details"]
     names = {
         "nodes": channel["node"],
+        "auth": channel["node"],
         "connections": channel["connection_name"],
         "channels": channel["name"],
     }
