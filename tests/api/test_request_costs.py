@@ -64,7 +64,7 @@ GROWING = {
     ),
     "it reports the problems of all objects": r"GET attention|list_client_problems",
     "it adds up the memory of all connections and exchanges, in compiled code": (
-        r"GET (overview|nodes.*)|list_nodes|status"
+        r"GET (overview|nodes.*|auth/attempts/{name})|list_nodes|status"
         r"|set_(alarm|disk_free_limit|vm_memory_high_watermark)"
     ),
     "it reads one attribute of each connection, to find those that it concerns": (
