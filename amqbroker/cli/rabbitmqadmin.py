@@ -352,7 +352,9 @@ class Commands:
         elif form == "tsv":
             values = [[_lookup(row, column) for column in columns] for row in rows]
             is_quiet = self.options.quiet
-            for line in values if is_quiet else [list(columns), *values]:
+            if not is_quiet:
+                values.insert(0, [*columns])
+            for line in values:
                 echo("\t".join(_tsv_cell(value, is_quiet) for value in line))
         elif form == "kvp":
             for row in cells:
