@@ -26,9 +26,8 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics import reasons
+from amqbroker.releases import HANDED_PUBLISHES_RELEASE
 
-# The first release that knows HANDED_PUBLISHES.
-FIRST_RELEASE: Final = 12
 BATCH_COUNT_MAX: Final = 1024
 BATCH_BYTES_MAX: Final = 1024 * 1024
 
@@ -77,7 +76,7 @@ class HandedPublishes:
 
     def _may_inherit(self, node: str) -> bool:
         nodes = self._nodes
-        is_able = nodes.is_member(node) and nodes.release_of(node) >= FIRST_RELEASE
+        is_able = nodes.is_member(node) and nodes.release_of(node) >= HANDED_PUBLISHES_RELEASE
         is_able = is_able and node not in self._forwarding.handed_nodes
         return is_able and nodes.is_up(node) and not self._statuses.status_of(node).memory_is_low
 

@@ -26,6 +26,7 @@ from amqbroker.core.resources.alarms import format_megabytes
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach, missing_until_of
+from amqbroker.releases import REPLACEMENTS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.runtime.throttles import LogThrottle
 
@@ -35,8 +36,6 @@ SHORT_QUEUES_DIVISOR: Final = 10
 RESERVE_DIVISOR: Final = 10
 # The number of messages from which the size of a line's part in the journal is estimated.
 SAMPLE_COUNT: Final = 1024
-# The first release that tells a replacement from an added replica by itself.
-REPLACEMENTS_RELEASE: Final = 12
 
 
 def added_bytes(broker: Broker, queue: Queue, placement: Placement, node: str) -> int:
