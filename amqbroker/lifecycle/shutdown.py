@@ -27,7 +27,7 @@ NO_ACK_TIMEOUT_FACTOR: Final = 10
 # The wait for events and traces ends if they make no progress for this long.
 NOTIFICATIONS_STALL_S: Final = 3.0
 # The wait for dead letters and for other nodes, which outlasts the removal of a failed one. It
-# begins again whenever another node has taken over publishes for a silent one.
+# begins again whenever more of the publishes for a silent node have been saved.
 WIND_DOWN_TIMEOUT_S: Final = 5.0
 WIND_DOWN_POLL_S: Final = 0.005
 FLUSH_TIMEOUT_S: Final = 10.0
@@ -86,10 +86,10 @@ async def _disconnect_clients(runner: Runner, timeout_s: float) -> dict[Connecti
 async def _wind_down(runner: Runner) -> None:
     with anyio.move_on_after(WIND_DOWN_TIMEOUT_S) as timeout:
         while True:
-            handed_before = runner.node.handed_count()
+            progress = runner.node.wind_down_progress()
             if runner.administer(lambda _: runner.node.wind_down(runner.now)):
                 return
-            if runner.node.handed_count() > handed_before:
+            if runner.node.wind_down_progress() > progress:
                 timeout.deadline = anyio.current_time() + WIND_DOWN_TIMEOUT_S
             await anyio.sleep(WIND_DOWN_POLL_S)
     logger.warning(

@@ -3,6 +3,7 @@
 These are the parked publishes (parked.py) that no publisher will resend, because they were
 confirmed or have no confirm. They leave in batches, each after the last has arrived. To keep their
 order, all take the same way, even if the silent node returns or the heir begins to stop too.
+Those that no node takes stay in their buffers, and are stored (stored_publishes.py).
 
 HANDED_PUBLISHES is a list of messages. Each has the ids of its queues, whether it is persistent,
 and then its address, header and body.
@@ -16,7 +17,12 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.clients.forwarding import Forwarding
-from amqbroker.cluster.clients.outgoing import HANDED, PendingPublish, added_bytes
+from amqbroker.cluster.clients.outgoing import (
+    BUFFERED_BYTES_MAX,
+    HANDED,
+    PendingPublish,
+    added_bytes,
+)
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.status import StatusExchange
 from amqbroker.cluster.transport import protocol
@@ -30,6 +36,8 @@ from amqbroker.releases import HANDED_PUBLISHES_RELEASE
 
 BATCH_COUNT_MAX: Final = 1024
 BATCH_BYTES_MAX: Final = 1024 * 1024
+# A node with a memory alarm takes no more than this, because its disk may not keep up with a spill.
+ALARM_BYTES_MAX: Final = BUFFERED_BYTES_MAX
 
 
 @final
@@ -46,8 +54,9 @@ class HandedPublishes:
         self._link: PeerLink | None = None
         self._position: i64 = 0
         self._heir = ""
-        # The number of publishes that other nodes have taken.
+        # The number of publishes that other nodes have taken, and the memory of those sent.
         self.count = 0
+        self._sent_bytes = 0
 
     def advance(self, staying: list[str]) -> bool:
         """Continue to hand publishes to one of these peers. Return whether no more can be."""
@@ -58,11 +67,11 @@ class HandedPublishes:
         elif link is not None and self._nodes.connection_to(link.id) is link:
             return False
         self._batch, self._link = [], None
-        heirs = [node for node in [self._heir, *sorted(staying)] if self._may_inherit(node)]
-        if not heirs:
-            self._forwarding.handed_nodes.clear()
-            return True
-        self._batch = self._next_batch()
+        staying = sorted(staying, key=lambda node: (self._has_memory_alarm(node), node))
+        heirs = [node for node in [self._heir, *staying] if self._may_inherit(node)]
+        if heirs:
+            self._batch = self._next_batch()
+        self._forwarding.set_storing(not self._batch)
         if self._batch:
             self._forwarding.handed_nodes.update({e.queue.leader: None for e in self._batch})
             self._heir, self._position = heirs[0], self._broker.journal.position
@@ -77,8 +86,11 @@ class HandedPublishes:
     def _may_inherit(self, node: str) -> bool:
         nodes = self._nodes
         is_able = nodes.is_member(node) and nodes.release_of(node) >= HANDED_PUBLISHES_RELEASE
-        is_able = is_able and node not in self._forwarding.handed_nodes
-        return is_able and nodes.is_up(node) and not self._statuses.status_of(node).memory_is_low
+        is_able = is_able and nodes.is_up(node) and node not in self._forwarding.handed_nodes
+        return is_able and (self._sent_bytes < ALARM_BYTES_MAX or not self._has_memory_alarm(node))
+
+    def _has_memory_alarm(self, node: str) -> bool:
+        return self._statuses.status_of(node).memory_is_low
 
     def _next_batch(self) -> list[PendingPublish]:
         batch: list[PendingPublish] = []
@@ -91,6 +103,7 @@ class HandedPublishes:
                 batch.append(each)
                 if len(batch) == BATCH_COUNT_MAX or size >= BATCH_BYTES_MAX:
                     break
+        self._sent_bytes += size
         return batch
 
     def _is_back(self, queue: Queue) -> bool:

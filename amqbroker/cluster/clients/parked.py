@@ -30,6 +30,7 @@ from amqbroker.cluster.clients.outgoing import (
 from amqbroker.cluster.clients.spill import Spill, SpilledPublish
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import ClusterApi, Publisher, PublishGate, Spoolable, is_unavailable
+from amqbroker.core.resources.alarms import NO_WATERMARK
 from amqbroker.core.vhost import RoutingResult
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.registry import CONSISTENT_HASH, FANOUT, MODULUS_HASH
@@ -53,6 +54,8 @@ TINY_RESERVE_BYTES: Final = PARKED_BYTES_MAX // 2
 SPILL_BYTES_MAX: Final = PARKED_BYTES_MAX // 2
 # Spilled publishes are released while their buffer has less than this.
 RELEASED_BYTES_MAX: Final = PARKED_BYTES_MAX // 4
+# The most that a stop stores on this node's disk. All of it passes through memory.
+STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 GRACE_S: Final = 3.0
 
 
@@ -167,6 +170,9 @@ class ParkedPublishes(PublishGate):
         self._publish = publish
         self._unspill = unspill
         self._spill = Spill()
+        # Whether a stop is moving the spill into the buffers, which it then stores.
+        self.is_storing = False
+        self.released_count = 0
         self._bytes_by_client: dict[int, int] = {}
         # The clients that are held for a full buffer, and those whose messages can be rerouted.
         self._held_clients: dict[int, None] = {}
@@ -326,10 +332,19 @@ class ParkedPublishes(PublishGate):
         """Return whether a queue's spilled publishes may be released."""
         if queue.deleted:
             return not self._has_new_deletions and _key_of(queue) not in self._orphans
-        return self._parked_bytes(queue) < RELEASED_BYTES_MAX
+        if self._parked_bytes(queue) < RELEASED_BYTES_MAX:
+            return True
+        return self.is_storing and self._can_store_more()
+
+    def _can_store_more(self) -> bool:
+        size = sum([int(each.bytes) for each in self._buffers.values()])
+        watermark = int(self._broker.alarms.memory_watermark)
+        # The journal's write needs several copies.
+        return size < STORED_BYTES_MAX and (watermark == NO_WATERMARK or size < watermark // 4)
 
     def can_release(self) -> bool:
-        return not self._broker.context.is_cut_off and any(map(self._has_room, self._spill.cursors))
+        may_release = self.is_storing or not self._broker.context.is_cut_off
+        return may_release and any(map(self._has_room, self._spill.cursors))
 
     def release(self, budget: Budget) -> bool:
         """Release some spilled publishes, and return whether there were any."""
@@ -352,6 +367,7 @@ class ParkedPublishes(PublishGate):
             self._unspill(queue, record, True)
         for queue in record.waiting:
             self._unspill(queue, record, False)
+        self.released_count += 1
         budget = self._broker.budget
         budget.charge(1 + len(record.kept) + len(record.waiting))
         budget.charge(record.message.cost // BYTES_PER_UNIT)
@@ -470,5 +486,5 @@ class _Rerouting(Job):
 
     def step(self, budget: Budget) -> bool:
         if self._broker.context.is_cut_off:
-            return False
+            return self._parked.is_storing and self._parked.release(budget)
         return self._parked.reroute(budget) or self._parked.release(budget)

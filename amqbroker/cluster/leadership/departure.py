@@ -143,10 +143,14 @@ class Departure:
             if not self._nodes.is_up(node):
                 self.connection_lost(node)
 
+    def hand_on_publishes(self) -> bool:
+        """Continue with the publishes for silent nodes. Return whether no more can be saved."""
+        staying = [node for node in self._nodes.connections if node not in self._peer_stages]
+        return self._handed_publishes.advance(staying)
+
     def advance(self) -> bool:
         """Advance once the clients are closed, and return whether the node may stop."""
-        staying = [node for node in self._nodes.connections if node not in self._peer_stages]
-        if not self._handed_publishes.advance(staying):
+        if not self.hand_on_publishes():
             return False
         if self._stage == CLOSING and self._forwarding.is_releasing():
             self._request_position = 0
@@ -164,7 +168,6 @@ class Departure:
 
     def stop(self) -> None:
         """Record how this node has stopped."""
-        self._forwarding.log_parked()
         if self._stage == FLUSHED and not self._has_lost_peer:
             ids = [int(line.id) for line in self._broker.all_lines() if _is_doubtful(line)]
             self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, json.dumps(ids).encode())
