@@ -79,6 +79,7 @@ SEEDS = {
     "lag-starves-standby": 0,
     "service-leads-anywhere": 478,
     "service-replaces-late": 11,
+    "service-discards-at-stop": 138,
     "service-copies-without-room": 14,
     "drop-before-declaration": 0,
     "stream-uncommitted": 0,

@@ -1,7 +1,7 @@
 """The clients of every node, and the record of what became of their messages."""
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 
@@ -26,6 +26,10 @@ class Publish:
     is_delivered: bool = False
     # Whether only stopped nodes had the message when an operator gave them up.
     is_given_up: bool = False
+    # For a broadcast: the names of the shared queues that were bound on its node, by id.
+    targets: dict = field(default_factory=dict)
+    # The queues from which it was delivered.
+    sources: set = field(default_factory=set)
 
     def __repr__(self):
         return f"{self.body.decode()} from {self.node.name} at {self.sent_at - 1000:.1f}"
@@ -88,6 +92,7 @@ class Consumer(Reader):
         elif isinstance(item, Message):
             self.bodies.add(item.body.rstrip())
             self._publishes[item.body.rstrip()].is_delivered = True
+            self._publishes[item.body.rstrip()].sources.add(self.queue)
             self.channel.ack(item.tag)
 
 
@@ -125,6 +130,7 @@ class Applications:
         self.subscribers = {}
         # The processes that have crashed, as (node, life).
         self.crashed = set()
+        self.last_crash_at = 0.0
         self.is_active = False
         self._clients, self._roles, self._stepped_at = [], {}, cluster.now
 
@@ -161,6 +167,9 @@ class Applications:
         client.send(publish, size)
         if queue == FANOUT:
             self.broadcasts.append(publish)
+            for name, each in node.queues().items():
+                if name.startswith("shared.") and each.vhost.binding_count_of(each) > 0:
+                    publish.targets[each.id] = name
         return publish
 
     def close_channel(self, channel):
@@ -175,6 +184,7 @@ class Applications:
 
     def on_crash(self, node):
         self.crashed.add((node, node.life))
+        self.last_crash_at = self._cluster.now
 
     def subscribe(self):
         """Replace the subscribers that have ended. Three nodes have a non-durable queue whose

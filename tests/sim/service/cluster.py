@@ -33,6 +33,7 @@ class ServerNode(ClusterNode):
         super()._start()
         self.has_joined = self.is_refusing = self.is_stopping = False
         self.node.limit_disk(DISK_FREE_LIMIT)
+        self.node.limit_memory(1 << 39, 1 << 39)
         admin = SimpleNamespace(commands=Commands(), failure=str, under_maintenance=False)
         self._health = HealthCommands(self.node, SimpleNamespace(are_suspended=False), admin)
         self._measure()

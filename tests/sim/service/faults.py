@@ -10,7 +10,8 @@ GAPS_S = (0.0, 0.1, 0.5, 2.2, 5.0, 5.0, 9.0)
 
 
 class Faults:
-    def __init__(self, cluster, random, applications):
+    def __init__(self, cluster, random, applications, alarm_random):
+        self._alarm_random = alarm_random
         self._cluster, self._random, self._applications = cluster, random, applications
         # The nodes that an operator has removed from the cluster.
         self.forgotten = set()
@@ -54,7 +55,16 @@ class Faults:
         self._cluster.hung.add(node.name)
 
     def stop(self, node):
-        self._cluster.shut_down(node)
+        """Stop a node cleanly. Beside a silent node, the others sometimes have a memory alarm."""
+        cluster = self._cluster
+        has_alarm = cluster.hung and self._alarm_random.random() < 0.5
+        others = [each for each in cluster.up() if each is not node and has_alarm]
+        for each in others:
+            cluster.note(f"memory alarm on {each.name}")
+            each.node.memory_measured(1 << 40, cluster.now)
+        cluster.shut_down(node)
+        for each in others:
+            each.node.memory_measured(1, cluster.now)
 
     def restart(self, node):
         self.stop(node)

@@ -4,7 +4,7 @@ from functools import partial
 from random import Random
 
 from tests.sim.answers import WAIT_S_MAX, answered
-from tests.sim.service.applications import FANOUT, Applications
+from tests.sim.service.applications import FANOUT, Applications, Consumer
 from tests.sim.service.cluster import DISK_FREE_LIMIT, ServiceCluster
 from tests.sim.service.expectations import Expectations
 from tests.sim.service.faults import Faults
@@ -34,7 +34,7 @@ class Run:
         cluster = self.cluster = ServiceCluster("abcde" if seed % 2 else "abc", **settings)
         applications = self.applications = Applications(cluster, random)
         cluster.on_tick = applications.step
-        self.faults = Faults(cluster, random, applications)
+        self.faults = Faults(cluster, random, applications, Random(f"alarms {seed}"))
         self.operator = Operator(cluster, random, applications, self.faults)
         self.expected = Expectations(cluster)
         self.archives, self.small_node, self.room = [], None, 0
@@ -96,6 +96,7 @@ class Run:
         self.faults.repair()
         self.settle_and_probe()
         self.check_losses()
+        self.check_shared_queues()
         self.check_logs()
         problems = [*cluster.findings.values(), "after: " + "; ".join(cluster.history)]
         assert not cluster.findings, "\n    ".join(["", *problems])
@@ -257,6 +258,31 @@ class Run:
                 text = f"the consumer of '{kind}' on {subscriber.node.name} is not told"
                 text += f" that it has missed {len(missed)} broadcasts, such as {missed[0]}"
                 self.cluster.report("A missed broadcast", text)
+
+    def check_shared_queues(self):
+        """Check that a non-durable queue that still exists has had every confirmed broadcast since
+        the last crash, even if its consumer was closed meanwhile.
+        """
+        cluster, applications = self.cluster, self.applications
+        if not (self._is_calm() and cluster.accepting()):
+            return
+        ids = {each.id for each in cluster.controller().queues().values()}
+
+        def missed():
+            return [
+                (name, each)
+                for each in applications.broadcasts
+                if each.answer == "confirmed" and each.sent_at > applications.last_crash_at
+                for queue_id, name in each.targets.items()
+                if queue_id in ids and name not in each.sources
+            ]
+
+        for name in dict(missed()):
+            applications.add(Consumer(cluster.accepting()[0], applications.publishes, name))
+        if not cluster.wait(PROBE_S, lambda: not missed(), IDLE_TICK_S):
+            name, first = missed()[0]
+            text = f"'{name}' has missed {len(missed())} broadcasts, such as {first}"
+            cluster.report("A lost broadcast", text)
 
     def check_losses(self):
         cluster, applications = self.cluster, self.applications
