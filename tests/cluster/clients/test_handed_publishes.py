@@ -259,6 +259,7 @@ def without_heir(*, is_encrypted=False):
 @pytest.mark.parametrize("silent_s", [0.1, 4.0])
 @pytest.mark.parametrize("is_back_first", [False, True])
 @pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.long
 def test_they_arrive_once_and_in_order_after_the_next_start(durable, is_back_first, silent_s):
     cluster = without_heir()
     ch = bound_queue(cluster, durable=durable)
