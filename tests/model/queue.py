@@ -326,7 +326,11 @@ class Queue:
     def refuses(self, *contents):
         """Return whether the queue rejects publishes when full, and has no room for `contents`."""
         waiting = [message.content for message in self.counted()]
-        return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
+        return self.rules.refuses and self.exceeds_limits([*waiting, *self.timed(), *contents])
+
+    def timed(self):
+        """Return the scheduled messages that use room in a queue that refuses publishes."""
+        return [] if self.rules.has_schedule else [each.content for each in self.having(SCHEDULED)]
 
     def may_have_schedule(self):
         return self.rules.has_schedule or self.has_scheduled
@@ -337,7 +341,7 @@ class Queue:
 
     def refuses_commit(self, contents, taken=0):
         """Return whether one of a commit's messages finds the queue full, if consumers take the
-        first `taken`. A scheduled message needs room, but uses none.
+        first `taken`. A scheduled message needs room, but uses none with `schedule-header`.
         """
         kept = []
         for content in contents:
@@ -345,7 +349,7 @@ class Queue:
                 taken -= 1
             elif self.refuses(*kept, content):
                 return True
-            elif not self.schedules(content):
+            elif not (self.schedules(content) and self.rules.has_schedule):
                 kept.append(content)
         return self.refuses(*kept)
 
@@ -358,7 +362,7 @@ class Queue:
         counts_on_takers = self.awaits_commit() and not self.rules.has_groups
         room = sum(consumer.room() for consumer in self.takers()) if counts_on_takers else 0
         left = [each.content for place, each in enumerate(self.counted()) if place >= room]
-        return self.rules.refuses and self.exceeds_limits([*left, content])
+        return self.rules.refuses and self.exceeds_limits([*left, *self.timed(), content])
 
     def has_room_for(self, content):
         """Return whether the message fits.

@@ -92,10 +92,13 @@ class SpellingWarnings:
 
 def _why_ineffective(queue: Queue, key: str, value: object) -> str:
     if key not in queue.arguments and release_for_argument(key, value) != 0:
-        return (
+        cause = (
             "has no effect, because the queue was created without it or by a release that "
-            "ignored it, or because it was removed; set it with `amqbroker ctl change_queue`"
+            "ignored it"
         )
+        if key in ARGUMENTS and not ARGUMENTS[key].changeable:
+            return f"{cause}; only a new queue can have it"
+        return f"{cause}, or because it was removed; set it with `amqbroker ctl change_queue`"
     if key.startswith("x-delayed-retry-") and key != RETRY_TYPE:
         policy = effective_definition(queue.rules.policy, queue.rules.operator_policy)
         if RETRY_TYPE not in queue.arguments and RETRY_TYPE.removeprefix("x-") not in policy:

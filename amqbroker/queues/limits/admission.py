@@ -27,7 +27,7 @@ from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
-from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.state_names import DEAD_LETTERING, SCHEDULED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
@@ -95,6 +95,9 @@ def _room(queue: Queue, body_bytes: i64, ahead_count: i64, ahead_bytes: i64) -> 
     rules = queue.rules
     count: i64 = UNLIMITED
     deliverable = _deliverable_count(queue)
+    if queue.scheduled_count() > 0 and _counts_scheduled(queue):
+        ahead_count += queue.scheduled_count()
+        ahead_bytes += bytes_in(queue, SCHEDULED)
     if rules.max_length != NO_LIMIT:
         count = rules.max_length - (max(queue.limited_count() - deliverable, 0) + ahead_count)
     if rules.max_length_bytes != NO_LIMIT:
@@ -102,6 +105,13 @@ def _room(queue: Queue, body_bytes: i64, ahead_count: i64, ahead_bytes: i64) -> 
         free = rules.max_length_bytes - used
         count = min(count, free // body_bytes if body_bytes > 0 else i64(free >= 0))
     return count
+
+
+def _counts_scheduled(queue: Queue) -> bool:
+    """Return whether scheduled messages use room. They do in RabbitMQ, which has only the header
+    `x-opt-delivery-time`, but here they never cause a drop.
+    """
+    return queue.rules.overflow != DROP_HEAD and not queue.rules.schedule_header
 
 
 def room(queue: Queue, body_bytes: i64) -> i64:
@@ -151,9 +161,10 @@ def all_fit(queue: Queue, messages: list[Message], are_published: bool) -> bool:
     for message in messages:
         if verdict(queue, message, count, size) != FITS:
             return False
-        if is_scheduled(queue, message):
+        is_held = is_scheduled(queue, message)
+        if is_held and not _counts_scheduled(queue):
             continue
-        if credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
+        if not is_held and credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
             credit -= 1
         else:
             count += 1

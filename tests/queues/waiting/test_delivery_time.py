@@ -135,13 +135,16 @@ def test_a_dead_letter_and_a_delayed_message_are_held_in_their_target(node):
 
 
 @pytest.mark.parametrize("via", ["b", "c"])
-def test_the_messages_of_a_commit_use_no_room(via):
+def test_delayed_messages_fill_a_queue_that_refuses_publishes(via):
     cluster = MemoryCluster()
-    declared(cluster, "b", **QUORUM, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+    declared(cluster, "b", **QUORUM, **{"x-max-length": 4, "x-overflow": "reject-publish"})
     ch = channel(cluster, via)
     ch.call(Tx.Select(), Tx.SelectOk)
     schedule(cluster, ch, 60, 60, 60, 0)
     ch.call(Tx.Commit(), Tx.CommitOk)
+    assert counts(queue(cluster, "b")) == (1, 3)
+    schedule(cluster, channel(cluster, via), 60, 0)
+    cluster.advance(1)
     assert counts(queue(cluster, "b")) == (1, 3)
 
 
