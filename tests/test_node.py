@@ -13,6 +13,7 @@ from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.config import Config, Store
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.queue import OUTPACED_BACKLOG_MIN, Queue
+from amqbroker.sessions.registry import registry_of
 from amqbroker.store.journal.journal import Journal
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode, items
@@ -196,10 +197,10 @@ def test_a_graceful_shutdown_persists_the_redelivered_flag(node: MemoryNode, ch:
     node.node.shut_down("shutdown", node.now)
     node.run()
     assert ch.peer.expect(commands.Connection.Close).reply_code == 320
-    assert node.broker.clients != {}
+    assert registry_of(node.broker).clients != {}
     ch.peer.send(0, commands.Connection.CloseOk())
     ch.peer.expect_dropped()
-    assert node.broker.clients == {}
+    assert registry_of(node.broker).clients == {}
     node.node.stop(node.now)
     node.run()
     node.restart(clean=False)

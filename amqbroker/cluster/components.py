@@ -54,6 +54,7 @@ from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Com
 from amqbroker.exchanges.base import QUEUE, Exchange
 from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.store.recovery.replay import Recovered
 
@@ -69,6 +70,7 @@ class ClusterComponents(ClusterApi):
     def __init__(self, broker: Broker, cluster: Cluster, recovered: Recovered) -> None:
         nodes = cluster.nodes
         self._broker = broker
+        self._registry = registry_of(broker)
         self.cluster = cluster
         self.nodes = nodes
         self.incarnation = nodes.election.incarnation
@@ -181,7 +183,7 @@ class ClusterComponents(ClusterApi):
         queue. A demoted node has more to do: it must apply definitions while its disk is busy.
         """
         return not self.is_demoted(self.node_id) and not (
-            self._broker.clients or self.nodes.is_controller or self.queue_leaders.queues
+            self._registry.clients or self.nodes.is_controller or self.queue_leaders.queues
         )
 
     def is_up(self, node: str) -> bool:

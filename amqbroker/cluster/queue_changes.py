@@ -25,6 +25,7 @@ from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
+from amqbroker.sessions.registry import registry_of
 
 
 @final
@@ -78,7 +79,7 @@ class QueueChanges(QueuesApi):
             # node's previous process and no controller cleaned it up, or its owner disconnected
             # before the declaration was committed.
             is_stale = from_snapshot and self.awaits_first_snapshot
-            owner = self._broker.clients.get(queue.owner)
+            owner = registry_of(self._broker).clients.get(queue.owner)
             if is_stale or (queue.owner != 0 and (owner is None or owner.vhost is None)):
                 self._deletions.request(queue)
         self._node_loads.count(queue, 1)

@@ -12,6 +12,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.errors import LEADER_CHANGED
 from amqbroker.runtime.timers import TimerTarget
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import remote_sessions
 
 # The interval of the cluster's periodic work, such as failure detection.
@@ -24,6 +25,7 @@ class Ticker(TimerTarget):
 
     def __init__(self, broker: Broker, components: ClusterComponents) -> None:
         self._broker = broker
+        self._registry = registry_of(broker)
         self._components = components
         self._answered_publishes = AnsweredPublishes(broker, components.nodes)
         self._reports = ReplicationReports(broker, components.nodes, components.queue_leaders)
@@ -46,21 +48,21 @@ class Ticker(TimerTarget):
     def tick(self, now: float) -> None:
         """Run the periodic work of all components."""
         components = self._components
-        if self._broker.channels_awaiting_remote:
+        if self._registry.channels_awaiting_remote:
             # A peer may have closed a session without any other event that would trigger a retry.
             remote_sessions.retry_waiting_commands(self._broker)
         if components.acked_position == POSITION_MAX:
             # Retry the commands that another node bounced back. If a command was bounced after the
             # last change was acknowledged, no further acknowledgement will trigger its retry.
             remote_sessions.retry_bounced_commands(self._broker)
-        if self._broker.channels_awaiting_journal:
+        if self._registry.channels_awaiting_journal:
             # A command is bounced back to its sender only at the next journal position, so that two
             # nodes cannot exchange it in a tight loop. Advance the position here in case nothing
             # else is written.
             components.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             components.position_advanced = True
-        if self._broker.channels_with_pending_confirms:
+        if self._registry.channels_with_pending_confirms:
             # The position of a nack may have passed without a write or an acknowledgement.
             components.position_advanced = True
         self._tend_absences(now)

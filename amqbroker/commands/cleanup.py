@@ -17,7 +17,7 @@ async def wait_for_cleanup(runner: Runner) -> None:
 
 async def wait_for_requeues(runner: Runner) -> None:
     """Wait until the channels that have closed so far have requeued their deliveries."""
-    await _wait_until(runner, all_have_left(runner.node.broker.closing_channels))
+    await _wait_until(runner, all_have_left(runner.node.registry.closing_channels))
 
 
 async def wait_for_running_deletions(runner: Runner) -> None:

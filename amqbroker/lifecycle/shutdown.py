@@ -142,7 +142,7 @@ async def _are_all_idle(runner: Runner) -> bool:
 
 def _is_idle(runner: Runner, connection: Connection) -> bool:
     """Return whether the client can still read why it was closed if its socket is closed now."""
-    client = runner.node.broker.clients.get(connection.id)
+    client = runner.node.registry.clients.get(connection.id)
     transport = connection.transport()
     if client is None or transport is None:
         # The socket is closing, and may still have output.

@@ -34,6 +34,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import is_empty
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import registry_of
 from amqbroker.wire.properties import PERSISTENT, decode_properties, encode_header
 
 if TYPE_CHECKING:
@@ -114,8 +115,8 @@ def find_deletable_queue(
 def close_connection(broker: Broker, connection: str, reason: str) -> None:
     """Close the connection with the given pid or name, sending reply code 320 and `reason`."""
     number = connection.strip("<>")
-    by_pid = broker.clients.get(int(number[:30])) if number.isdecimal() else None
-    for client in [by_pid] if by_pid else broker.clients_by_name.get(connection, []):
+    by_pid = registry_of(broker).clients.get(int(number[:30])) if number.isdecimal() else None
+    for client in [by_pid] if by_pid else registry_of(broker).clients_by_name.get(connection, []):
         if connection in (connection_pid(client), client.name):
             client.force_close(reason)
             return
@@ -139,7 +140,11 @@ def close_connections(
     # The names of external users are not known in advance.
     if user and not broker.authenticators.has_external_backends():
         find_user(broker, user)
-    matches = (each.id for each in broker.local_clients() if _matches_filter(each, vhost, user))
+    matches = (
+        each.id
+        for each in registry_of(broker).local_clients()
+        if _matches_filter(each, vhost, user)
+    )
     connection_ids = list(islice(matches, limit or None))
     broker.cleanup.close_connections(connection_ids, reason)
     return len(connection_ids)

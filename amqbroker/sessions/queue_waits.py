@@ -52,10 +52,10 @@ def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
 
 def defer_until_requeued(channel: Channel, queue: Queue, frame: Frame) -> bool:
     """Like `defer_until_committed`, but first wait for the requeues of closed channels."""
-    broker = channel.client.broker
-    if broker.closing_channels and queue.unacked_count > 0 and _may_defer(channel, frame):
+    broker, closing = channel.client.broker, channel.client.registry.closing_channels
+    if closing and queue.unacked_count > 0 and _may_defer(channel, frame):
         command = DeferredCommand(channel, queue, frame)
-        broker.cleanup.call_when(all_have_left(broker.closing_channels), command.await_commit)
+        broker.cleanup.call_when(all_have_left(closing), command.await_commit)
         return True
     return defer_until_committed(channel, queue, frame)
 

@@ -75,12 +75,12 @@ class RequeueJob(Job):
         elif self._left_queues or channel.unacked.count > 0:
             self.phase = broker.scheduler.requeues
         else:
-            broker.closing_channels.pop(id(channel), None)
+            channel.client.registry.closing_channels.pop(id(channel), None)
             self._resume_queues()
             broker.cleanup.progressed.notify()
             return False
-        if id(channel) not in broker.closing_channels:
-            broker.closing_channels[id(channel)] = channel
+        if id(channel) not in channel.client.registry.closing_channels:
+            channel.client.registry.closing_channels[id(channel)] = channel
             self._hold_back_queues()
             # Release the consumers now, or their deleted queues would all be freed in one turn.
             consumers, self._consumers = self._consumers, []
@@ -92,7 +92,7 @@ class RequeueJob(Job):
         channel = self._channel
         broker = channel.client.broker
         other_jobs = broker.scheduler.requeues.count
-        is_new = id(channel) not in broker.closing_channels
+        is_new = id(channel) not in channel.client.registry.closing_channels
         batch_size = min(budget.share(), SETTLE_BATCH_SIZE)
         if other_jobs == 0 or (is_new and channel.unacked.count <= batch_size):
             while channel.unacked.count > 0 and not budget.is_spent():

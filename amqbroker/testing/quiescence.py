@@ -17,6 +17,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.flow.read_ahead import has_deferred_publishes
+from amqbroker.sessions.registry import registry_of
 from amqbroker.testing.broker_thread import BrokerThread
 
 # The longest wait for the brokers to become idle, which a broker under constant load never does.
@@ -49,7 +50,7 @@ def _is_busy(thread: BrokerThread) -> bool:
         broker, components
     ):
         return True
-    for client in broker.local_clients():
+    for client in registry_of(broker).local_clients():
         if client.reading_blocked or client.is_throttled or client.is_closing():
             continue
         connection = runner.connections.get(client.id)

@@ -8,6 +8,7 @@ from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import INTERNAL, User, UserStore
 from amqbroker.management.access import users
 from amqbroker.management.errors import ManagementError
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.proxies import open_proxy
 from tests.support.auth.directory import Directory
 from tests.support.cluster.access import broker, channel
@@ -85,7 +86,9 @@ def test_an_external_user_reaches_a_queue_on_another_node():
     peer = Peer(cluster.nodes["c"].transport())
     peer.handshake("bob", "bob")
     assert peer.open_channel().must_get("ext").body == b"hello"
-    (proxy,) = (each for each in broker(cluster, "b").clients.values() if each.proxy_for)
+    (proxy,) = (
+        each for each in registry_of(broker(cluster, "b")).clients.values() if each.proxy_for
+    )
     assert proxy.user.source == "directory"
     # Node "a" does not have the back end.
     assert (

@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Channel, Queue
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.registry import registry_of
 from tests.support.cluster.absences import declare_dead
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared
@@ -157,7 +158,9 @@ def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
     cluster.late.add(("b", "c"))
     publisher.publish(b"in transit", key="q")
     drained = cluster.nodes["c"].node.broker
-    drained.cleanup.dismiss([client.id for client in drained.local_clients()], "maintenance")
+    drained.cleanup.dismiss(
+        [client.id for client in registry_of(drained).local_clients()], "maintenance"
+    )
     cluster.late = set()
     cluster.advance(1.0)
     assert [ch.expect_delivery().body for _ in range(2)] == [b"acknowledged", b"received"]
@@ -174,7 +177,9 @@ def test_a_broken_link_during_a_drain_loses_no_auto_ack_delivery(cluster):
     cluster.late = {("c", "b"), ("b", "c")}
     publisher.publish(b"discarded", key="q")
     drained = cluster.nodes["c"].node.broker
-    drained.cleanup.dismiss([client.id for client in drained.local_clients()], "maintenance")
+    drained.cleanup.dismiss(
+        [client.id for client in registry_of(drained).local_clients()], "maintenance"
+    )
     cluster.late = {("c", "b")}
     cluster.advance(0.1)
     cluster.cuts = {frozenset("bc")}

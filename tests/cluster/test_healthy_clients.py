@@ -6,6 +6,7 @@ from pamqp.commands import Basic, Tx
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.consumer_records import CANCELLED_PREFIX, STREAM_PREFIX
 from amqbroker.queues.stored_state import state_names
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.leader_changes import note_hang_up
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
 from tests.support.cluster.access import broker, channel, queue
@@ -201,7 +202,7 @@ def test_nothing_is_claimed_for_a_client_that_has_hung_up(cluster, kind):
     pause(cluster)
     successor = consuming(cluster, "c", 2)
     publish(publisher, b"event", name="auto")
-    for client in broker(cluster, "b").local_clients():
+    for client in registry_of(broker(cluster, "b")).local_clients():
         note_hang_up(client)
     wake(cluster)
     assert seen(successor) == [b"1", b"2"]

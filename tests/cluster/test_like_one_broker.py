@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
+from amqbroker.sessions.registry import registry_of
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 from tests.support.queues.paging import page_out_everything
@@ -139,7 +140,7 @@ def test_a_leader_forgets_the_suspended_timeouts_of_committed_acks(cluster):
     for _ in range(8):
         ch.ack(ch.must_get("q").tag)
         ch.call(Tx.Commit(), Tx.CommitOk)
-    clients = broker(cluster, "b").clients.values()
+    clients = registry_of(broker(cluster, "b")).clients.values()
     channels = [each for client in clients for each in client.channels.values()]
     assert 0 < sum(len(each.in_cluster().uncommitted_tags or ()) for each in channels) <= 3
 

@@ -7,6 +7,7 @@ import pytest
 from amqbroker.management.actions import make_message
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.session import Session
+from amqbroker.sessions.registry import registry_of
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.queues.paging import PagingNode, fill
@@ -108,7 +109,7 @@ def test_a_closed_session_leaves_no_connection_or_timer() -> None:
     node.run()
     after = (broker.open_connections, node.vhost().connections, broker.timers.next_deadline())
     assert after == before
-    assert broker.clients == {}
+    assert registry_of(broker).clients == {}
 
 
 def test_a_sessions_ack_survives_a_crash() -> None:

@@ -18,6 +18,7 @@ from amqbroker.management.access import users, vhosts
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs
+from amqbroker.sessions.registry import registry_of
 from tests.support.admin.control import ask, error_of
 from tests.support.node import MemoryNode, core
 from tests.support.peer import PROTOCOL_HEADER, Peer
@@ -173,7 +174,10 @@ def test_concurrent_opens_respect_connection_and_channel_limits() -> None:
             peer.send_raw(b"".join(frame.marshal(each, 0) for each in opened))
         node.paused = False
         node.run()
-        assert sum(client.vhost_name == vhost for client in broker.clients.values()) == let_in
+        assert (
+            sum(client.vhost_name == vhost for client in registry_of(broker).clients.values())
+            == let_in
+        )
     node.paused = True
     peers[0].expect(Connection.OpenOk)
     peers[0].send_raw(b"".join(frame.marshal(ChannelClass.Open(), each) for each in range(1, 9)))

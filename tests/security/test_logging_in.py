@@ -16,6 +16,7 @@ from amqbroker.auth.passwords import hash_password, rabbit_hash, verify
 from amqbroker.core.broker import Broker
 from amqbroker.management.access import users
 from amqbroker.node import PeerInfo
+from amqbroker.sessions.registry import registry_of
 from tests.support.cases import long_after
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer
@@ -219,4 +220,4 @@ def test_login_flood_does_not_starve_other_addresses(node: MemoryNode, host: str
     assert second.password == b"alice-pw"
     node.node.password_checked(second, verify(second.stored_hash, second.password), node.now)
     node.node.end_turn(node.now)
-    assert node.broker.clients[second.connection_id].user.name == "alice"
+    assert registry_of(node.broker).clients[second.connection_id].user.name == "alice"

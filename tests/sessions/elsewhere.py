@@ -7,6 +7,7 @@ from random import Random
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.sessions.registry import registry_of
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.messages import Message, show
 from tests.support.node import items
@@ -71,7 +72,7 @@ class RandomClient:
 
     def counts(self) -> list[int]:
         """Return the traffic counters, summed over the connection's channels."""
-        client = self.core.clients[self.channels[0].peer.transport._id]
+        client = registry_of(self.core).clients[self.channels[0].peer.transport._id]
         found = [channel.current_traffic().counters() for channel in client.channels.values()]
         return [sum(column) for column in zip(*found, strict=True)]
 

@@ -13,6 +13,7 @@ from pamqp.heartbeat import Heartbeat
 from amqbroker import errors
 from amqbroker.runtime import log
 from amqbroker.sessions import client as client_module
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.states import CLOSE_OK_TIMEOUT_S
 from tests.support import wire
 from tests.support.messages import Message
@@ -292,7 +293,7 @@ def test_a_lost_connection_leaves_no_timer(node: MemoryNode) -> None:
     assert node.node.next_deadline() is not None
     peer.drop()
     assert node.node.next_deadline() is None
-    assert node.broker.clients == {}
+    assert registry_of(node.broker).clients == {}
     assert (node.broker.open_connections, node.vhost().connections) == (0, 0)
 
 
@@ -420,7 +421,7 @@ def test_a_connection_can_be_force_closed_during_the_handshake(node: MemoryNode)
     node.core_client(peer).force_close("the reason")
     node.run()
     assert peer.transport.closed
-    assert node.broker.clients == {}
+    assert registry_of(node.broker).clients == {}
 
 
 def test_a_channel_error_is_logged_with_the_method_that_caused_it(

@@ -8,6 +8,7 @@ from pamqp.commands import Connection
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.passwords import verify
 from amqbroker.queues.rules.effective import NO_LIMIT
+from amqbroker.sessions.registry import registry_of
 from tests.support.node import MemoryNode
 from tests.support.peer import PROTOCOL_HEADER, Peer
 
@@ -86,7 +87,7 @@ def test_a_disconnect_during_the_password_check_leaves_no_client(node: MemoryNod
         node.node.password_checked(check, True, node.now)
     node.paused = False
     node.run()
-    assert node.broker.clients == {}
+    assert registry_of(node.broker).clients == {}
 
 
 @pytest.mark.parametrize("password", ["alice-pw", "wrong"])
@@ -223,7 +224,7 @@ def test_external_logs_in_the_user_named_by_the_certificate(node: MemoryNode) ->
     peer.start_ok("EXTERNAL", "")
     peer.tune_ok()
     peer.open()
-    (client,) = node.broker.clients.values()
+    (client,) = registry_of(node.broker).clients.values()
     assert client.user.name == "alice"
 
 
@@ -254,7 +255,7 @@ def test_external_without_a_verified_certificate_is_an_unknown_mechanism(node: M
 def test_the_tls_handshake_counts_towards_the_handshake_timeout(node: MemoryNode) -> None:
     peer = _with_tls(node, "alice")
     node.advance(9.4)
-    assert len(node.broker.clients) == 1
+    assert len(registry_of(node.broker).clients) == 1
     node.advance(0.2)
     peer.expect_dropped()
 

@@ -186,7 +186,7 @@ def _publish_when_cut_off(patch):
 
     def receive(self, connection_id, data, now):
         self.broker.now = now
-        self.broker.clients[connection_id].receive(data)
+        self.registry.clients[connection_id].receive(data)
 
     patch(Node, "client_received", receive)
 

@@ -8,6 +8,7 @@ from functools import partial
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
 
+from amqbroker.sessions.registry import registry_of
 from tests.sim.messages import SlowCluster
 from tests.sim.parts import log_in
 from tests.support.balance import check_continuity
@@ -151,7 +152,9 @@ class Run:
 
     def dismiss(self, node):
         broker = node.node.broker
-        broker.cleanup.dismiss([client.id for client in broker.local_clients()], "maintenance")
+        broker.cleanup.dismiss(
+            [client.id for client in registry_of(broker).local_clients()], "maintenance"
+        )
         self.until(broker.cleanup.is_idle, "the drain")
 
     def drain(self, node):

@@ -13,6 +13,7 @@ from itertools import chain
 from unittest.mock import patch
 
 from amqbroker.runtime.scheduler import SHARE_COUNT
+from amqbroker.sessions.registry import registry_of
 from amqbroker.wire.commands import is_urgent
 from tests.sim import broken_links, messages, mixed
 from tests.sim.bad_disks import runs as disk_runs
@@ -36,7 +37,7 @@ KINDS = (
 
 def _check_settlements(broker):
     """Assert that no urgent command waits in a proxy, where later messages overtake it."""
-    for client in broker.clients.values():
+    for client in registry_of(broker).clients.values():
         if client.proxy_for:
             deferred = [each.deferred_commands for each in client.channels.values()]
             waiting = chain(client.pending_commands.commands, *deferred)

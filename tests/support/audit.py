@@ -5,6 +5,7 @@ from collections import Counter
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.sessions.registry import registry_of
 
 READY_OWNERS = ("the ready list", "DueTasks", "SkippedMessages", "MessageGroups")
 
@@ -14,7 +15,7 @@ def audit_after_turn(broker):
     memory = broker.memory
     is_small = (
         len(broker.queues_by_id) <= 50
-        and len(broker.clients) <= 50
+        and len(registry_of(broker).clients) <= 50
         # `queues_by_id` is empty outside a cluster.
         and sum(len(vhost.queues) for vhost in broker.vhosts.values()) <= 200
     )

@@ -10,6 +10,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, V
 from amqbroker.queues.dead_letters.loader import any_paged_out
 from amqbroker.queues.replication.replica import sole_owner
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.sessions.registry import registry_of
 from tests.support.balance import check_balance
 from tests.support.transports import NodeBroker
 
@@ -69,14 +70,14 @@ def check_end(node: NodeBroker) -> None:
 
 def _check_clients(broker: Broker) -> None:
     """Assert that no client state remains."""
-    assert not broker.clients
+    assert not registry_of(broker).clients
     assert not broker.cleanup.progressed.waiters
     assert broker.memory.stream_buffers.bytes == 0
     for user in broker.users.users.values():
         assert (user.connections, user.channels) == (0, 0), user.name
     for vhost in broker.vhosts.values():
         assert vhost.connections == 0, vhost.name
-    lenders = [*broker.internal_channels, *broker.context.holders.external]
+    lenders = [*registry_of(broker).internal_channels, *broker.context.holders.external]
     lent = [entry for lender in lenders for entry in lender.held_entries()]
     for queue in broker.all_queues():
         assert not queue.consumers.all, queue.name

@@ -18,6 +18,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel as CoreChannel
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import SessionRegistry
 from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.handshake import Offer
 from tests.support.transports import MemoryDisk
@@ -57,7 +58,7 @@ def make_broker(journal: Journal | None = None) -> Broker:
 
 def _bare_broker(journal: Journal) -> Broker:
     offer = Offer({}, ["PLAIN"], 0, 0, 0)
-    return Broker(Config(), offer, UserStore([], []), journal, Random(1))
+    return Broker(Config(), offer, UserStore([], []), journal, Random(1), SessionRegistry())
 
 
 def make_channel(broker: Broker | None = None, number: int = 1) -> CoreChannel:

@@ -14,6 +14,7 @@ from amqbroker.node import Node
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel as CoreChannel
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import registry_of
 from tests.support.messages import Item
 from tests.support.peer import Channel, Peer
 from tests.support.transports import NodeBroker, NodeTransport
@@ -87,7 +88,7 @@ class MemoryNode(NodeBroker):
     def core_client(self, peer: Peer) -> Client:
         """Return the broker's object for a peer's connection."""
         assert isinstance(peer.transport, NodeTransport)
-        return core(self.node).clients[peer.transport._id]
+        return registry_of(core(self.node)).clients[peer.transport._id]
 
     def core_channel(self, channel: Channel) -> CoreChannel:
         """Return the broker's object for a peer's channel."""

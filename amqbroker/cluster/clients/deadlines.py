@@ -22,6 +22,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.errors import UNANSWERED
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.remote_sessions import RemoteCommand
 from amqbroker.sessions.waits import Wait
 
@@ -72,7 +73,7 @@ class Deadlines:
         # Replies are late if those of the check before the last are still due.
         is_late = len(checks) > 2 and not self._broker.is_durable(checks[-3][2])
         earlier, self._waiting_since = self._waiting_since, {}
-        for client in list(self._broker.clients.values()) if is_late else []:
+        for client in list(registry_of(self._broker).clients.values()) if is_late else []:
             for channel in list(client.channels.values()):
                 self._check_channel(channel, earlier, checks[-3][0])
         return True

@@ -37,6 +37,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.ack_timeouts import note_uncommitted
 from amqbroker.sessions.consume.reply_to import deliver_reply
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import proxies, remote_sessions
 from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.wire import methods as m
@@ -54,6 +55,7 @@ class RemoteSessions(SessionsApi):
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
+        self._registry = registry_of(broker)
         self._nodes = nodes
         self._proxies: dict[str, dict[int, Client]] = {}
         # The proxies of lost connections that remain to be closed, by node. They get no deliveries.
@@ -199,13 +201,13 @@ class RemoteSessions(SessionsApi):
         if self._ending_steps:
             self._ending_steps = {}
         self.receipts.send_if_due()
-        if self._broker.credits_to_report:
-            changed, self._broker.credits_to_report = self._broker.credits_to_report, []
+        if self._registry.credits_to_report:
+            changed, self._registry.credits_to_report = self._registry.credits_to_report, []
             for credit in changed:
                 credit.report()
-        outputs = self._broker.clients_with_output
+        outputs = self._registry.clients_with_output
         if any(client.proxy_for for client in outputs):
-            self._broker.clients_with_output = [
+            self._registry.clients_with_output = [
                 client for client in outputs if not client.proxy_for
             ]
             for proxy in outputs:
@@ -283,7 +285,7 @@ class RemoteSessions(SessionsApi):
                 self._nodes.pace.spend(self._nodes.pace.steps_per_turn)
             return
         self.receipts.count_received(node, len(data))
-        client = self._broker.clients.get(client_id)
+        client = self._registry.clients.get(client_id)
         if client is not None:
             remote_sessions.on_proxy_output(client, node, data)
 
@@ -355,17 +357,17 @@ class RemoteSessions(SessionsApi):
         if proxy is not None:
             self._close_proxy(proxy)
             return
-        client = self._broker.clients.get(client_id)
+        client = self._registry.clients.get(client_id)
         if client is not None:
             remote_sessions.on_session_lost(client, node)
 
     def _close_proxy(self, proxy: Client) -> None:
-        self._broker.remove_client(proxy)
+        self._registry.remove_client(proxy)
         proxy.on_socket_closed()
 
     def on_reply(self, _node: str, unpacker: Unpacker) -> None:
         """Deliver a direct reply."""
-        requester = self._broker.reply_consumers.get(unpacker.text())
+        requester = self._registry.reply_consumers.get(unpacker.text())
         address, header, body = unpacker.blob(), unpacker.blob(), unpacker.blob()
         if requester is not None:
             deliver_reply(requester, Message(0, address, 0, header, body, False))
@@ -386,7 +388,7 @@ class RemoteSessions(SessionsApi):
             self.lost_proxies.setdefault(node, deque()).extend(lost)
             self._close_lost_proxies(node, self._nodes.pace.allowance())
         self.in_transit.connection_lost(node)
-        for client in list(self._broker.clients.values()):
+        for client in list(self._registry.clients.values()):
             remote_sessions.on_session_lost(client, node)
 
     def resume(self) -> None:

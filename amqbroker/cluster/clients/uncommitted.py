@@ -18,6 +18,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.waits import ChangeWait, Wait
 from amqbroker.wire.commands import Method
 from amqbroker.wire.methods import QueueDeclare
@@ -44,6 +45,7 @@ class UncommittedChanges:
 
     def __init__(self, broker: Broker, sessions: RemoteSessions) -> None:
         self._broker = broker
+        self._registry = registry_of(broker)
         self._sessions = sessions
         # (first journal position, last journal position, reason)
         self._abandoned: deque[tuple[int, int, str]] = deque(maxlen=RECORDS_MAX)
@@ -61,20 +63,20 @@ class UncommittedChanges:
         self.may_be_undone = self.may_be_undone and bool(self._in_doubt)
         if reason == CONTROLLER_CHANGED:
             self._await_no_wait_changes()
-        for channel in list(self._broker.channels_awaiting_journal):
+        for channel in list(self._registry.channels_awaiting_journal):
             client, wait = channel.client, channel.wait
             if not isinstance(wait, ChangeWait) or not first <= wait.position <= last:
                 continue
             if client.proxy_for and not _is_consuming(client):
                 self._sessions.abort_proxy(client)
-            elif reason == CONTROLLER_CHANGED and client.id in self._broker.clients:
+            elif reason == CONTROLLER_CHANGED and client.id in self._registry.clients:
                 self._in_doubt.append(InDoubt(channel, wait, first))
                 channel.suspend(self._in_doubt[-1])
             elif not client.is_closing():
                 client.force_close(reason)
 
     def _await_no_wait_changes(self) -> None:
-        for client in self._broker.clients.values():
+        for client in self._registry.clients.values():
             for channel in client.channels.values():
                 state = channel.cluster_state
                 if state is not None and state.no_wait_changes and channel.wait is None:

@@ -35,6 +35,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.subscription import name_of
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import remote_sessions, revoked
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import term_of
@@ -263,7 +264,8 @@ class Claims(ClaimsApi):
             # new leader, and only that leader can revoke them.
             return
         self._drop_revoked_settlements(node, message)
-        client, number = self._broker.clients.get(message.client_id), message.channel
+        client = registry_of(self._broker).clients.get(message.client_id)
+        number = message.channel
         if client is None:
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)

@@ -18,6 +18,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.leader_changes import collect_claims
 from amqbroker.sessions.remote.remote_sessions import term_of
 
@@ -31,7 +32,7 @@ class EarlyClaims:
         self._nodes = nodes
         self._claims = claims
         self._node = node
-        self._unvisited = deque(broker.local_clients())
+        self._unvisited = deque(registry_of(broker).local_clients())
         self._paused: list[Client] = []
         self._queues = [queue for queue in broker.queues_by_id.values() if queue.leader == node]
         self._terms = {int(queue.id): term_of(queue) for queue in self._queues}
@@ -50,7 +51,7 @@ class EarlyClaims:
         steps = 0
         while self._unvisited and steps < pace.allowance():
             client = self._unvisited.popleft()
-            if client.id in self._broker.clients:
+            if client.id in registry_of(self._broker).clients:
                 clients.append(client)
                 steps += max(len(client.channels), 1)
         pace.spend(steps)

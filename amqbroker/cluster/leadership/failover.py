@@ -42,6 +42,7 @@ from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.replication.horizon import forget_horizons
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import leader_changes
 
 
@@ -175,7 +176,9 @@ class Failover:
         """
         early = self._early_claims.get(node)
         if early is None:
-            channel_count = sum(len(each.channels) for each in self._broker.local_clients())
+            channel_count = sum(
+                len(each.channels) for each in registry_of(self._broker).local_clients()
+            )
             if channel_count <= self._nodes.pace.steps_per_turn:
                 return True
             early = EarlyClaims(self._broker, self._nodes, self._claims, node)
@@ -204,7 +207,7 @@ class Failover:
 
     def _send_claims(self, queues: dict[int, Queue], *, is_failover: bool) -> None:
         report_horizons(self._nodes, queues)
-        clients = self._broker.clients.values()
+        clients = registry_of(self._broker).clients.values()
         claims = leader_changes.collect_claims(clients, queues, is_failover=is_failover)
         searches = sum(1 + len(client.channels) for client in clients)
         self._nodes.pace.spend(len(claims) + searches // CLAIM_SEARCHES_PER_STEP)

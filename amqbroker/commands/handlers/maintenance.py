@@ -34,6 +34,7 @@ from amqbroker.server.loop.time_slices import paced
 from amqbroker.server.sockets.late_closes import postpone_closes
 from amqbroker.server.sockets.listeners import Listeners, StartError
 from amqbroker.sessions.flow.read_ahead import flush_all
+from amqbroker.sessions.registry import registry_of
 
 # The close reason sent to clients, as worded by RabbitMQ.
 CLOSE_REASON: Final = "Node was put into maintenance mode"
@@ -106,7 +107,9 @@ class MaintenanceCommands:
         self._check_not_revived()
         self._runner.administer(flush_all)
         broker = self._runner.node.broker
-        open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
+        open_ids = [
+            client.id for client in registry_of(broker).local_clients() if not client.is_closing()
+        ]
         self._runner.administer(lambda _: broker.cleanup.dismiss(open_ids, CLOSE_REASON))
         await wait_for_cleanup(self._runner)
         result: Result = {"connections": len(open_ids)}

@@ -158,7 +158,7 @@ def _apply_vhost(broker: Broker, name: str, table: Table | None) -> None:
         return
     if vhost is None:
         return
-    for client in list(broker.clients.values()):
+    for client in broker.connections.all():
         if client.vhost is vhost:
             client.force_close(f"vhost '{name}' is deleted")
     for queue in list(vhost.queues.values()):

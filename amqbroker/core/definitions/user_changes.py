@@ -16,7 +16,7 @@ def install_user(broker: Broker, user: User) -> None:
     if broker.config.auth.internal_users and broker.authenticators.has_external_backends():
         connection_ids = [
             client.id
-            for client in broker.clients.values()
+            for client in broker.connections.all()
             if client.user.source != INTERNAL and client.user.name == user.name
         ]
         explanation = f"an internal user named '{user.name}' was created"
@@ -27,5 +27,5 @@ def uninstall_user(broker: Broker, name: str, reason: str) -> None:
     """Remove an internal user, if it exists, and close its connections with "user NAME REASON"."""
     user = broker.users.get(name)
     broker.users.remove(name)
-    connection_ids = [client.id for client in broker.clients.values() if client.user is user]
+    connection_ids = [client.id for client in broker.connections.all() if client.user is user]
     broker.cleanup.close_connections(connection_ids, f"user '{name}' {reason}")

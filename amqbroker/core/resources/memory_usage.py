@@ -116,7 +116,7 @@ class UsageMeasurement:
     def __init__(self, broker: Broker, base: i64) -> None:
         self.usage = MemoryUsage(base)
         self._broker = broker
-        self._clients = list(broker.clients.values())
+        self._clients = broker.connections.all()
 
     def step(self, count: int) -> bool:
         """Add up to `count` more connections to `usage`. Return False once it is complete."""
@@ -131,7 +131,7 @@ class UsageMeasurement:
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate the memory usage at once."""
     measurement = UsageMeasurement(broker, base)
-    measurement.step(len(broker.clients))
+    measurement.step(len(broker.connections.all()))
     return measurement.usage
 
 

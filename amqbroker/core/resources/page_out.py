@@ -263,7 +263,7 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int], *, is_forced: bool 
     if not chosen or not (is_forced or memory.excess_bytes() > 0):
         return False
     before = memory.bytes
-    held = LazyHeldIndexes(broker, list(broker.internal_channels))
+    held = LazyHeldIndexes(broker, broker.connections.internal_holders())
     budget = _batch_bytes(memory)
     stored: i64 = 0
     unfinished: dict[int, int] = {}
@@ -294,7 +294,8 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int], *, is_forced: bool 
 
 def _evictable_holders(broker: Broker) -> list[Holder]:
     """Return all holders but the internal channels, whose commands need the message bodies."""
-    return [holder for holder in broker.holders() if holder not in broker.internal_channels]
+    internal = broker.connections.internal_holders()
+    return [holder for holder in broker.holders() if holder not in internal]
 
 
 def _oldest_by_line(broker: Broker, count_max: i64, chosen: Collection[int]) -> list[OldestEntries]:

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from amqbroker.core.broker import Broker
+    from amqbroker.core.connections import Connection
     from amqbroker.core.topology.deletion_jobs import DestinationDeletion
 
 # Only the last few deletions can be uncommitted when their controller is replaced.
@@ -115,7 +116,7 @@ class CloseJob(Job):
         while self._connection_ids:
             if not budget.take_one():
                 return True
-            client = broker.clients.get(self._connection_ids.pop())
+            client = broker.connections.get(self._connection_ids.pop())
             if client is None:
                 continue
             if broker.now < self._commit_deadline and (
@@ -244,7 +245,7 @@ class Cleanup:
     def dismiss(self, connection_ids: list[int], explanation: str) -> None:
         """Close connections for maintenance, which splits no commit and costs no attempt."""
         for connection_id in connection_ids:
-            self._broker.clients[connection_id].is_dismissed = True
+            self._connection(connection_id).is_dismissed = True
         self.close_connections(connection_ids, explanation, COMMIT_WAIT_S)
 
     def close_connections(
@@ -254,9 +255,14 @@ class Cleanup:
         broker = self._broker
         for connection_id in connection_ids:
             # It must not receive the messages that the earlier connections return.
-            broker.clients[connection_id].suspend_deliveries(True)
+            self._connection(connection_id).suspend_deliveries(True)
         # A whole budget, however busy the turn is, because their user may have lost access.
         CloseJob(broker, connection_ids, explanation, commit_wait_s).run(broker.budget.size)
+
+    def _connection(self, connection_id: int) -> Connection:
+        connection = self._broker.connections.get(connection_id)
+        assert connection is not None, connection_id
+        return connection
 
     def queue_deleted(self, queue: Queue) -> None:
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""

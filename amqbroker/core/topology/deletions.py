@@ -59,7 +59,7 @@ class VhostDeletion(Deletion):
 
     def _close_connections(self, budget: Budget) -> bool:
         """Close connections within the budget, and return whether none remain."""
-        for client in list(self.broker.clients.values()):
+        for client in self.broker.connections.all():
             if client.vhost is self.vhost:
                 client.force_close(f"{self.describe()} is deleted")
                 if budget.is_spent():

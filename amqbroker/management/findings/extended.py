@@ -22,6 +22,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.drops import Drops, DropSeries
 from amqbroker.queues.statistics.ledger import is_for_one_client
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.registry import registry_of
 from amqbroker.text.redaction import text_without_secrets
 
 # The limits on the queues and messages that one list samples, and on the messages of one queue.
@@ -52,7 +53,7 @@ class ExtendedFindings:
             for series in drops.current():
                 self._add_drops(drops, series)
                 yield None
-        yield from map(self._inspect_client, list(broker.clients.values()))
+        yield from map(self._inspect_client, list(registry_of(broker).clients.values()))
         yield from self._sample_queues()
         errors = clients.ClientFindings(broker, self._name, notes=True)
         vhosts = list(filter(None, map(broker.vhosts.get, self._vhosts or broker.vhosts)))

@@ -23,6 +23,7 @@ from amqbroker.runtime.traffic import Traffic
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.flow.blocking import HELD_REASON
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.remote_sessions import consumer_count
 from amqbroker.sessions.states import DONE
 from amqbroker.wire import handshake
@@ -68,18 +69,18 @@ def channel_name(channel: Channel) -> str:
 
 
 def _connections(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[Client]:
-    return _listed(broker, vhosts, list(broker.clients.values()))
+    return _listed(broker, vhosts, list(registry_of(broker).clients.values()))
 
 
 def _connections_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[Client]:
-    return _listed(broker, vhosts, list(broker.clients_by_name.get(name, [])))
+    return _listed(broker, vhosts, list(registry_of(broker).clients_by_name.get(name, [])))
 
 
 def _listed(broker: Broker, vhosts: list[VirtualHost], clients: list[Client]) -> Iterator[Client]:
     all_vhosts = len(vhosts) == len(broker.vhosts)
     for client in clients:
         # A finished connection stays registered until the client has closed its socket too.
-        if client.proxy_for or client.state == DONE or client.id not in broker.clients:
+        if client.proxy_for or client.state == DONE or client.id not in registry_of(broker).clients:
             continue
         if all_vhosts or client.vhost in vhosts:
             yield client
@@ -123,7 +124,7 @@ def channels_called(clients: Iterable[Client], name: str) -> Iterator[Channel]:
 def count_channels(broker: Broker) -> tuple[int, int]:
     """Return the number of channels of this node's clients, and of those that have published."""
     channels = publishers = 0
-    for client in broker.clients.values():
+    for client in registry_of(broker).clients.values():
         if not client.proxy_for:
             for channel in client.channels.values():
                 channels += 1

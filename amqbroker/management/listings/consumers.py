@@ -28,6 +28,7 @@ from amqbroker.queues.queue import Queue, QueueHost
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.consume.ack_timeouts import timeout_ms
 from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.registry import registry_of
 
 
 def _consumer_user(consumer: Consumer) -> str:
@@ -120,7 +121,7 @@ def _consumers_of_channel(
     broker: Broker, vhosts: list[VirtualHost], name: str
 ) -> Iterator[ConsumerItem]:
     """Yield the consumers of a channel, or of its proxy, in the order of the whole list."""
-    clients = list(broker.clients_by_name.get(connection_name_in(name), []))
+    clients = list(registry_of(broker).clients_by_name.get(connection_name_in(name), []))
     for channel in channels_called(clients, name):
         if len(vhosts) == len(broker.vhosts) or channel.vhost in vhosts:
             for consumer in sorted(channel.consumers.values(), key=attrgetter("queue.id")):

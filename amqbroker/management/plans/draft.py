@@ -23,6 +23,7 @@ from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exch
 from amqbroker.exchanges.consistent_hash import PARTITIONS, PARTITIONS_MAX
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.management.link_index import Link, link_index_of
+from amqbroker.sessions.registry import SessionRegistry
 from amqbroker.store.journal.journal import Journal
 from amqbroker.transfer.shovels.own_queue import SHOVEL
 from amqbroker.wire.tables import decode_table
@@ -51,7 +52,9 @@ class Draft:
         journal = Journal()
         journal.broken = True  # A broken journal keeps no records.
         users = UserStore([], real.config.loopback_users)
-        self.broker = Broker(real.config, real.handshake_offer, users, journal, random)
+        self.broker = Broker(
+            real.config, real.handshake_offer, users, journal, random, SessionRegistry()
+        )
         self.broker.now = real.now
         self.broker.authenticators = real.authenticators
         self.broker.global_parameters.update(real.global_parameters)

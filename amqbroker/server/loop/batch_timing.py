@@ -40,6 +40,7 @@ from mypy_extensions import i64
 from amqbroker.core.broker import Broker
 from amqbroker.message import PENDING, SETTLED, Entry
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.sessions.registry import SessionRegistry
 
 # A larger batch is written at once, because its messages share the cost of the sync.
 ENTRIES_MAX: Final = 4
@@ -184,9 +185,9 @@ class Bursts:
             self._sole_bursts += 1
         return is_complete and self._sole_bursts >= SOLE_BURSTS_MIN
 
-    def is_sole_wait(self, broker: Broker) -> bool:
+    def is_sole_wait(self, registry: SessionRegistry) -> bool:
         """Return whether the only active client can do nothing until the new batch is written."""
-        waiting = broker.channels_awaiting_journal
+        waiting = registry.channels_awaiting_journal
         if len(waiting) != 1:
             return False
         client = waiting[0].client

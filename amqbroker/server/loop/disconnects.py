@@ -35,13 +35,13 @@ class Disconnects:
 
     def suspend_deliveries(self, connection_id: int, is_suspended: bool) -> None:
         """Stop or resume deliveries to a client whose peer has disconnected."""
-        client = self._node.broker.clients.get(connection_id)
+        client = self._node.registry.clients.get(connection_id)
         if client is not None:
             client.suspend_deliveries(is_suspended)
 
     def resume_deliveries(self, connection_id: int) -> None:
         """Resume deliveries to a client that was expected to end, unless it is about to close."""
-        client = self._node.broker.clients.get(connection_id)
+        client = self._node.registry.clients.get(connection_id)
         if client is None or client.pending_commands.is_about_to_close():
             return
         client.suspend_deliveries(False)

@@ -23,7 +23,7 @@ BYTES_PER_S_MIN: Final = 1024 * 1024
 async def postpone_closes(runner: Runner) -> None:
     """Prepare the auto-ack clients that are behind with their reading. Call this before closing."""
     for connection in await late_connections(runner):
-        client = runner.node.broker.clients.get(connection.id)
+        client = runner.node.registry.clients.get(connection.id)
         if client and not (connection.is_drained() or client.is_closing()):
             client.postponed_close = b""
             _poll(runner, connection, client, False)
@@ -33,7 +33,7 @@ async def late_connections(runner: Runner) -> dict[Connection, int]:
     """Return the connections that must not end yet, and the bytes that each has accepted."""
     late = {}
     async for connection in paced(list(runner.connections.values())):
-        client, transport = runner.node.broker.clients.get(connection.id), connection.transport()
+        client, transport = runner.node.registry.clients.get(connection.id), connection.transport()
         if client and transport and (client.postponed_close or _is_behind(connection, client)):
             late[connection] = bytes_acknowledged(transport)
     return late
@@ -47,7 +47,7 @@ def is_worth_waiting(
     Spooled jobs can be many, so they are also worth waiting for a worker that is busy.
     """
     accepted = sum(size - earlier.get(each, size) for each, size in late.items())
-    clients = map(runner.node.broker.clients.get, (each.id for each in late))
+    clients = map(runner.node.registry.clients.get, (each.id for each in late))
     if any(each and each.has_no_ack_jobs for each in clients) and runner.spool.disk_bytes() > 0:
         return True
     return bool(late) and (len(late) < len(earlier) or accepted >= BYTES_PER_S_MIN * seconds)

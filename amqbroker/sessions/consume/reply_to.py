@@ -67,7 +67,7 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
         if not name.startswith(REPLY_PREFIX):
             continue
         key = name.removeprefix(REPLY_PREFIX)
-        requester = broker.reply_consumers.get(key)
+        requester = channel.client.registry.reply_consumers.get(key)
         visible, header = message, without_hidden_headers(message.header)
         if header is not message.header:
             visible = Message(0, message.address, 0, header, message.body, False)

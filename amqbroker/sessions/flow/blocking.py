@@ -17,6 +17,7 @@ from amqbroker.runtime.scheduler import (
     Job,
 )
 from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.registry import registry_of
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ class AlarmNotifier(TimerTarget):
         Return whether any client has yet to be notified that it is unblocked.
         """
         any_blocked = False
-        for client in self._broker.clients.values():
+        for client in registry_of(self._broker).clients.values():
             if client.reading_blocked:
                 client.reading_blocked = False
                 client.pending_commands.schedule()
@@ -208,7 +209,7 @@ class AlarmNotifier(TimerTarget):
         any_blocked = False
         blocked: list[Client] = []
         unblocked: list[Client] = []
-        for client in broker.clients.values():
+        for client in registry_of(broker).clients.values():
             if client.vhost is None or client.proxy_for or client.is_held():
                 # The connection is not open, is on another node, or is notified by its buffer.
                 continue

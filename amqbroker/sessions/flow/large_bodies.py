@@ -26,6 +26,7 @@ from amqbroker.errors import RESOURCE_ERROR, ConnectionException
 from amqbroker.message import HUGE_BODY_BYTES, Message
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.flow.blocking import block_publisher
+from amqbroker.sessions.registry import registry_of
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -301,7 +302,8 @@ class LargeBodies(TimerTarget):
         self._sustains_alarm = False
         if not broker.alarms.is_low_only_on_memory():
             return
-        complete = [each for each in broker.clients.values() if _blocked_bytes(each) > LARGE_BYTES]
+        clients = registry_of(broker).clients.values()
+        complete = [each for each in clients if _blocked_bytes(each) > LARGE_BYTES]
         complete_bytes = sum([_blocked_bytes(each) for each in complete])
         if not broker.alarms.would_clear_without(self.received_bytes + link_bytes + complete_bytes):
             return
@@ -310,7 +312,7 @@ class LargeBodies(TimerTarget):
             return
         self._sustains_alarm = broker.alarms.would_clear_without(self.received_bytes)
         self._schedule_check(broker)
-        for client in list(self._admitted) + list(broker.clients.values()):
+        for client in list(self._admitted) + list(registry_of(broker).clients.values()):
             upload = client.upload
             # Pass over a sender that has sent nothing since it was resumed.
             if upload is not None and (client.reading_blocked or upload.size > upload.resumed_size):

@@ -12,6 +12,7 @@ from mypy_extensions import i64
 
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import TimerTarget
+from amqbroker.sessions.registry import registry_of
 
 if TYPE_CHECKING:
     from amqbroker.auth.publish_limits import PublishLimit
@@ -59,9 +60,9 @@ def throttle_if_needed(client: Client, size: i64) -> bool:
     if may_publish(broker, client.user, client.vhost, size):
         return False
     client.is_throttled = True
-    if not broker.throttled_clients:
+    if not client.registry.throttled_clients:
         broker.timers.set(broker.now + CHECK_INTERVAL_S, ThrottleTimer(broker), 0)
-    broker.throttled_clients.append(client)
+    client.registry.throttled_clients.append(client)
     return True
 
 
@@ -75,17 +76,18 @@ class ThrottleTimer(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Resume the publishers that are below their limits again."""
         broker = self._broker
-        throttled = broker.throttled_clients.copy()
+        registry = registry_of(broker)
+        throttled = registry.throttled_clients.copy()
         waiting: list[Client] = []
         for client in throttled:
             if _can_resume(client, now):
                 client.is_throttled = False
-                # If the client is throttled again, it is appended to `broker.throttled_clients`.
+                # If the client is throttled again, it is appended to `throttled_clients`.
                 client.pending_commands.start()
             else:
                 waiting.append(client)
-        broker.throttled_clients = waiting + broker.throttled_clients[len(throttled) :]
-        if broker.throttled_clients:
+        registry.throttled_clients = waiting + registry.throttled_clients[len(throttled) :]
+        if registry.throttled_clients:
             broker.timers.set(now + CHECK_INTERVAL_S, self, kind)
 
 

@@ -48,6 +48,7 @@ from amqbroker.sessions.deadlines import (
     stop_timers,
 )
 from amqbroker.sessions.flow.blocking import notify_held, notify_released
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.remote_sessions import abandon_consumes
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transactions.buffer import FAIL
@@ -604,7 +605,7 @@ class InputDrain:
             if not client.is_done():
                 client.finish()
             return
-        client.broker.remove_client(client)
+        client.registry.remove_client(client)
         client.on_socket_closed()
 
 
@@ -672,7 +673,7 @@ def has_orphaned_backlog(broker: Broker, user: User) -> bool:
     """
     return is_total_limit_reached(broker) and any(
         client.user.name == user.name and client.is_draining()
-        for client in broker.throttled_clients
+        for client in registry_of(broker).throttled_clients
     )
 
 
@@ -680,7 +681,7 @@ def flush_all(broker: Broker) -> None:
     """Execute all buffered input, ignoring publish limits. Call this before shutting down."""
     had_limits = broker.has_publish_limits
     broker.has_publish_limits = False
-    for client in broker.local_clients():
+    for client in registry_of(broker).local_clients():
         if client.read_ahead is not None:
             client.read_ahead.flush()
     broker.has_publish_limits = had_limits

@@ -31,6 +31,7 @@ from amqbroker.runtime.traffic import (
 )
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.monitoring.old_deliveries import DELIVERIES_PER_SLICE, OldDeliveries
+from amqbroker.sessions.registry import registry_of
 
 # The limit on the number of samples kept across all objects.
 TOTAL_SAMPLES_MAX: Final = 200_000
@@ -66,7 +67,7 @@ class SamplingPass:
             drops.review(context)
         self._sample_number = context.sample_number
         self._queues = context.census.queues_to_sample()
-        self._clients = list(broker.clients.values())
+        self._clients = list(registry_of(broker).clients.values())
         self._holders = broker.holders()
         self._old_deliveries = OldDeliveries()
         # The remaining entries of the holder that is being scanned.

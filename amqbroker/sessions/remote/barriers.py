@@ -19,6 +19,7 @@ from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.shared_prefetch import share_prefetch
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
@@ -38,6 +39,7 @@ class Barrier(TimerTarget):
 
     def __init__(self, broker: Broker, position: i64, deletion: i64 = 0) -> None:
         self._broker = broker
+        self._registry = registry_of(broker)
         self.position: i64 = position
         self._deletion: i64 = deletion
         self._awaited = 0
@@ -45,7 +47,7 @@ class Barrier(TimerTarget):
         self.has_ended = False
         if not self.is_stored():
             self.expect()
-            broker.barriers_awaiting_journal[self] = None
+            self._registry.barriers_awaiting_journal[self] = None
 
     def is_stored(self) -> bool:
         """Return whether both positions are reached on all nodes, or never will be."""
@@ -83,7 +85,7 @@ class Barrier(TimerTarget):
     def cancel(self) -> None:
         """Stop waiting, without calling `on_end`."""
         self.has_ended = True
-        self._broker.barriers_awaiting_journal.pop(self, None)
+        self._registry.barriers_awaiting_journal.pop(self, None)
         if self._timer is not None:
             self._broker.timers.cancel(self._timer)
             self._timer = None
@@ -94,8 +96,9 @@ class Barrier(TimerTarget):
 
 def on_journal_progress(broker: Broker) -> None:
     """Answer the barriers whose position has become durable."""
-    for barrier in [each for each in broker.barriers_awaiting_journal if each.is_stored()]:
-        broker.barriers_awaiting_journal.pop(barrier, None)
+    waiting = registry_of(broker).barriers_awaiting_journal
+    for barrier in [each for each in waiting if each.is_stored()]:
+        waiting.pop(barrier, None)
         barrier.on_answer()
 
 

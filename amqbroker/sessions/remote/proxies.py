@@ -70,7 +70,7 @@ def open_proxy(
     proxy.payload_size_max = UNLIMITED_PAYLOAD
     # A proxy needs no handshake: its client is already logged in.
     stop_timers(proxy)
-    broker.add_client(proxy)
+    proxy.registry.add_client(proxy)
     return proxy
 
 

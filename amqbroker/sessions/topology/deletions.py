@@ -79,7 +79,7 @@ def _has_lost_owner(channel: Channel, queue: Queue) -> bool:
     if queue.owner in (0, channel.client.id):
         return False
     broker = channel.client.broker
-    owner = broker.clients.get(queue.owner)
+    owner = channel.client.registry.clients.get(queue.owner)
     return queue.owner in broker.cleanup.closed_owners or (
         owner is not None and owner.awaits_teardown()
     )

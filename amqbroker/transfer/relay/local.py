@@ -48,7 +48,7 @@ class LocalTransport:
         self._disconnect = disconnect
         client.output_share = OutputShare(broker.output_budgets.links)
         client.target_queue = target_queue
-        broker.add_client(client)
+        client.registry.add_client(client)
         if user is None:
             connection.on_connected()
             return

@@ -123,7 +123,7 @@ def test_a_commit_completes_if_the_client_disconnects_during_the_capacity_check(
     cluster.late.clear()
     cluster.advance(0.2)
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
-    assert ch.peer.transport._id not in cluster.nodes["c"].node.broker.clients
+    assert ch.peer.transport._id not in cluster.nodes["c"].node.registry.clients
 
 
 def uncommitted_ack_and_publish(timeout_ms, home="c", ack_delay_s=0.0):

@@ -15,6 +15,7 @@ from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
 from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.transactions.buffer import Transaction
 from tests.support.node import MemoryNode
@@ -34,7 +35,7 @@ class Publishing:
         for name in "qr":
             ch.declare_queue(name)
             self.queues[name] = self.node.queue(name)
-        (client,) = self.node.broker.clients.values()
+        (client,) = registry_of(self.node.broker).clients.values()
         self.channel = client.channels[1]
         self.publisher = ChannelPublisher(self.channel)
         self.outgoing, self.connection = PublishBuffer(), PeerLink("b", 0.0)

@@ -9,6 +9,7 @@ from amqbroker.cluster.clients import parked
 from amqbroker.cluster.clients.parked import GRACE_S
 from amqbroker.management.findings.kinds import LOSS_KINDS
 from amqbroker.management.listings.connections import blocked_reason, connection_state
+from amqbroker.sessions.registry import registry_of
 from tests.cluster.clients.floods import (
     EXHAUSTED,
     FULL,
@@ -92,7 +93,7 @@ def test_a_held_publisher_is_notified_logged_and_listed_as_blocked(cluster, retu
     flooder, other = channel(cluster, "c"), channel(cluster, "c")
 
     def states():
-        clients = broker(cluster, "c").local_clients()
+        clients = registry_of(broker(cluster, "c")).local_clients()
         return [(connection_state(each), blocked_reason(each)) for each in clients]
 
     pause(cluster)
@@ -158,7 +159,7 @@ def test_a_held_publishers_input_trickles_into_a_full_buffer_up_to_a_limit(clust
     pause(cluster)
     bodies, node = flood(flooder), broker(cluster, "c")
     cluster.advance(0.2)
-    [client] = node.local_clients()
+    [client] = registry_of(node).local_clients()
     buffer, watermark = client.read_ahead, node.alarms.memory_watermark
     node.alarms.memory_watermark = 7 * node.read_ahead_bytes
     assert (client.must_pause(), buffer.is_trickle_due()) == (True, True)
@@ -189,7 +190,7 @@ def test_spooled_input_takes_no_memory_and_runs_in_order(cluster, hangs_up):
     pause(cluster)
     bodies, node = flood(flooder), broker(cluster, "c")
     cluster.advance(0.2)
-    [client] = node.local_clients()
+    [client] = registry_of(node).local_clients()
     buffer, watermark, before = (
         client.read_ahead,
         node.alarms.memory_watermark,
@@ -215,13 +216,13 @@ def test_unreadable_spooled_input_ends_only_its_connection(cluster, hangs_up, tm
     pause(cluster)
     bodies, node = flood(flooder), broker(cluster, "c")
     cluster.advance(0.2)
-    spool(*node.local_clients(), (tmp_path / "missing").read_bytes)
+    spool(*registry_of(node).local_clients(), (tmp_path / "missing").read_bytes)
     if hangs_up:
         flooder.peer.transport.close()
     wake(cluster)
     arrived = seen(worker)
     assert arrived == bodies[: len(arrived)] != bodies
-    assert (list(node.local_clients()), node.read_ahead_bytes) == ([], 0)
+    assert (list(registry_of(node).local_clients()), node.read_ahead_bytes) == ([], 0)
     assert has_logged(cluster, "c", "its input cannot be read from disk")
 
 

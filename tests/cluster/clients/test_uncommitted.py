@@ -8,6 +8,7 @@ from pamqp.commands import Basic, Channel, Connection, Exchange, Queue, Tx
 from amqbroker.core.names import generate_name
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.session import Session
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from amqbroker.wire import methods
 from tests.support.cluster import at_rest
@@ -208,7 +209,7 @@ def test_publishes_behind_a_slow_declaration_outlive_their_connection(node, hang
     cluster.register_is_away = False
     cluster.wake()
     cluster.advance(3.0)
-    assert not list(broker(cluster, node).local_clients())
+    assert not list(registry_of(broker(cluster, node)).local_clients())
     assert not ch.peer.waiting()
     assert channel(cluster, node).get_bodies("old") == [b"m"]
     at_rest.check_nothing_is_under_way(cluster)
@@ -253,9 +254,9 @@ def test_a_command_in_flight_is_executed_after_its_proxy_is_aborted():
     ch.must_get("q", no_ack=True)
     cluster.late = {("c", "b")}
     ch.send(Basic.Get(queue="q", no_ack=True))
-    proxy = next(client for client in leading.clients.values() if client.proxy_for)
+    proxy = next(client for client in registry_of(leading).clients.values() if client.proxy_for)
     leading.cluster.sessions.abort_proxy(proxy)
-    assert proxy not in leading.clients.values()
+    assert proxy not in registry_of(leading).clients.values()
     cluster.run()
     cluster.late = set()
     cluster.advance(0.5)
@@ -282,7 +283,9 @@ def test_a_proxy_keeps_its_consumer_or_delivery_while_a_declaration_is_repeated(
     assert (len(kept.consumers.all), kept.ready_count()) == (consumes, 0)
     ch.peer.drop()
     cluster.advance(0.5)
-    assert not any(client.proxy_for for client in broker(cluster, "a").clients.values())
+    assert not any(
+        client.proxy_for for client in registry_of(broker(cluster, "a")).clients.values()
+    )
     at_rest.check_nothing_is_under_way(cluster)
 
 
@@ -329,7 +332,7 @@ def test_a_lost_deletion_of_an_exclusive_queue_is_repeated():
     ch.declare_queue("q", exclusive=True)
     cluster.late = {("a", "b"), ("b", "a"), ("a", "c")}
     # The connection has released its queues, but lasts until its socket is closed.
-    [client] = broker(cluster, "a").local_clients()
+    [client] = registry_of(broker(cluster, "a")).local_clients()
     client.tear_down()
     cluster.run()
     assert "q" not in broker(cluster, "a").vhosts["/"].queues

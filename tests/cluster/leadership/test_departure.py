@@ -7,6 +7,7 @@ from amqbroker.cluster.leadership.departure import QUIET
 from amqbroker.cluster.leadership.handover_state import HandoverState
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.core.topology.cleanup import COMMIT_WAIT_S
+from amqbroker.sessions.registry import registry_of
 from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import declared
@@ -127,7 +128,9 @@ def dismiss_during_commit(cluster):
     ch.publish(b"result", key="q", properties=PERSISTENT)
     cluster.slow_disks = {"a"}
     ch.send(Tx.Commit())
-    broker(cluster, "c").cleanup.dismiss(list(broker(cluster, "c").clients), "maintenance")
+    broker(cluster, "c").cleanup.dismiss(
+        list(registry_of(broker(cluster, "c")).clients), "maintenance"
+    )
     cluster.advance(0.2)
     return ch
 

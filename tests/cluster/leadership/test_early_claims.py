@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Channel
 
+from amqbroker.sessions.registry import registry_of
 from tests.support.client import ack_frame, method
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
@@ -44,7 +45,11 @@ def workers(cluster):
 
 def claimed(cluster):
     """Return the clients of `c` that have a session on `b`."""
-    return [each for each in broker(cluster, "c").local_clients() if "b" in each.remote_sessions]
+    return [
+        each
+        for each in registry_of(broker(cluster, "c")).local_clients()
+        if "b" in each.remote_sessions
+    ]
 
 
 def begin_reconnecting(cluster):

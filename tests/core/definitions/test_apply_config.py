@@ -29,6 +29,7 @@ from amqbroker.core.definitions.apply_config import (
 )
 from amqbroker.core.recovery.restore import restore
 from amqbroker.management.access.vhosts import add_vhost
+from amqbroker.sessions.registry import SessionRegistry
 from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.handshake import Offer
 from tests.support.transports import MemoryDisk
@@ -46,7 +47,7 @@ class DataDirectory:
         """Recover a broker from the directory, and apply the configuration."""
         journal, recovered = self._disk.open()
         offer = Offer({}, ["PLAIN"], 0, 0, 0)
-        broker = Broker(config, offer, UserStore([], []), journal, Random(1))
+        broker = Broker(config, offer, UserStore([], []), journal, Random(1), SessionRegistry())
         restore(broker, recovered)
         apply_config(broker)
         self.write(journal)

@@ -12,6 +12,7 @@ from amqbroker.server.sockets.blocked_publishers import CHECK_INTERVAL_S
 from amqbroker.server.sockets.connection import Connection
 from amqbroker.server.sockets.pacing import CALLS_PER_ROUND, PacedCalls, PacedScan
 from amqbroker.server.sockets.protocol import ClientProtocol
+from amqbroker.sessions.registry import registry_of
 from tests.support.node import MemoryNode
 from tests.support.polling import WAIT_S
 
@@ -206,7 +207,7 @@ def test_publishers_that_an_alarm_blocks_are_not_checked_in_every_turn(ending):
             if ending == "the alarm ends":
                 node.node.memory_measured(1, node.now)
             else:
-                for client in list(node.broker.clients.values()):
+                for client in list(registry_of(node.broker).clients.values()):
                     client.force_close("test")
                 node.now += CHECK_INTERVAL_S
             runner.end_turn()

@@ -17,7 +17,7 @@ def node():
 
 def test_a_token_login_ignores_the_sasl_user_name(node):
     log_in(node, node.issuer.token(), "192.0.2.1")
-    assert [client.user.name for client in node.node.broker.clients.values()] == ["svc"]
+    assert [client.user.name for client in node.node.registry.clients.values()] == ["svc"]
 
 
 def test_loopback_users_applies_to_the_name_in_a_token(node):
@@ -103,7 +103,7 @@ def test_a_token_does_not_change_an_internal_users_rights(node):
 
 def test_a_client_cannot_pass_another_users_qualified_name_as_its_new_token(node):
     log_in(node, node.issuer.token())
-    (privileged,) = node.node.broker.clients.values()
+    (privileged,) = node.node.registry.clients.values()
     peer = log_in(node, node.issuer.token("read:*/nothing"))
     peer.send(0, Connection.UpdateSecret(privileged.user.qualified_name(), ""))
     peer.expect_connection_close(530)

@@ -14,6 +14,7 @@ from amqbroker.sessions.consume.reply_to import (
     deliver_reply,
     own_reply_address,
 )
+from amqbroker.sessions.registry import registry_of
 from amqbroker.wire.writer import deliver_prefix
 from tests.support.factories import make_channel, make_message
 from tests.support.node import MemoryNode
@@ -52,14 +53,14 @@ def test_a_reply_consumer_is_unregistered_on_cancel_or_close(
     node: MemoryNode, ch: Channel, end: str
 ) -> None:
     tag = ch.consume(REPLY_QUEUE, no_ack=True)
-    assert len(node.broker.reply_consumers) == 1
+    assert len(registry_of(node.broker).reply_consumers) == 1
     if end == "cancel":
         ch.cancel(tag)
     elif end == "channel":
         ch.close()
     else:
         ch.peer.drop()
-    assert node.broker.reply_consumers == {}
+    assert registry_of(node.broker).reply_consumers == {}
 
 
 def test_each_channel_has_its_own_reply_address(node: MemoryNode, ch: Channel) -> None:

@@ -6,6 +6,7 @@ import pytest
 from pamqp.commands import Connection, Queue
 
 from amqbroker.sessions.flow.pending_commands import RESUME_WORK
+from amqbroker.sessions.registry import registry_of
 from tests.support.budgets import NOTICES_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
@@ -143,7 +144,7 @@ def test_many_clients_are_unblocked_in_several_turns(node: MemoryNode) -> None:
     node.paused = True
     node.measured()
     node.node.end_turn(node.now)
-    clients = node.broker.clients.values()
+    clients = registry_of(node.broker).clients.values()
     assert sum(client.blocked_notice_sent for client in clients) >= 5
     node.paused = False
     node.advance(2)

@@ -20,6 +20,7 @@ from amqbroker.sessions.flow.large_bodies import (
     STALLED_CHECKS,
     Upload,
 )
+from amqbroker.sessions.registry import registry_of
 from amqbroker.wire.parser import Parser
 from tests.support.client import publish
 from tests.support.links.sites import LOCAL, Sites
@@ -77,7 +78,12 @@ def test_senders_finish_within_the_limit_although_one_stalls_and_some_disconnect
         elif sender.send(random.randint(1, 4)):
             senders.remove(sender)
             completed += 1
-        assert sum(each.parser.unfinished_bytes() for each in node.broker.clients.values()) <= limit
+        assert (
+            sum(
+                each.parser.unfinished_bytes() for each in registry_of(node.broker).clients.values()
+            )
+            <= limit
+        )
     node.advance(60.0)
     assert stalled.send()
     assert node.queue("q").ready_bytes() == (completed + 1) * SIZE

@@ -58,7 +58,7 @@ def test_a_users_connections_share_a_rate_limit_that_spares_other_users(bench):
 def client_of(bench, ch):
     """Return the broker's object for a channel's connection."""
     name = ch.peer.transport._id
-    return bench.node.node.broker.clients[name]
+    return bench.node.node.registry.clients[name]
 
 
 @pytest.mark.parametrize("limits", [{"max-publish-rate": 0}, {"max-publish-byte-rate": 1}])
@@ -94,7 +94,7 @@ def test_force_closing_a_throttled_connection_discards_its_input(bench):
     (ch,) = publishers(bench, 1, 10)
     client_of(bench, ch).force_close("enough")
     bench.advance(1.0)
-    assert bench.node.node.broker.throttled_clients == []
+    assert bench.node.node.registry.throttled_clients == []
     clear_user_limits(bench.administered, "guest")
     bench.advance(1.0)
     assert ready(bench) == 0

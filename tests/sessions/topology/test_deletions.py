@@ -20,6 +20,7 @@ from amqbroker.runtime.scheduler import (
     MustWait,
 )
 from amqbroker.server.loop.runner import wait_until_durable
+from amqbroker.sessions.registry import registry_of
 from tests.support import signals
 from tests.support.budgets import UNBINDS_PER_TURN
 from tests.support.cases import long_after
@@ -44,7 +45,9 @@ def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_f
     node.broker.scheduler.run()
     assert UNBINDS_PER_TURN < exchange.binding_count() < COUNT
     if is_forced:
-        node.broker.cleanup.close_connections(list(node.broker.clients), "closed by an operator")
+        node.broker.cleanup.close_connections(
+            list(registry_of(node.broker).clients), "closed by an operator"
+        )
     else:
         ch.peer.drop()
     node.paused = False

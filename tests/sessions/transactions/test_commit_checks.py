@@ -131,7 +131,7 @@ def test_a_commit_too_large_to_be_atomic_is_still_checked_against_limits(bench):
     ch = worker(bench, **{"x-max-length": 0}, **REJECTS)
     ch.publish(key="free")
     publish(ch, "a")
-    held = bench.node.node.broker.clients[ch.peer.transport._id].channels[1].transaction.publishes
+    held = bench.node.node.registry.clients[ch.peer.transport._id].channels[1].transaction.publishes
     held[:1] *= 65_536
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, REFUSED)

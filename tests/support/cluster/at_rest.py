@@ -22,6 +22,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.leader_changes import Claim
 from amqbroker.sessions.remote.remote_sessions import RemoteCommand
 from amqbroker.store.ranges import merged
@@ -169,9 +170,9 @@ def check_nothing_is_under_way(cluster):
         broker = node.node.broker
         check_nothing_waits(broker)
         channels = [
-            *broker.channels_awaiting_journal,
-            *broker.channels_awaiting_remote,
-            *broker.channels_awaiting_retry,
+            *registry_of(broker).channels_awaiting_journal,
+            *registry_of(broker).channels_awaiting_remote,
+            *registry_of(broker).channels_awaiting_retry,
         ]
         assert not channels, f"{node.name}: {channels}"
         assert not broker.journal.definitions_to_replicate, f"{node.name} has changes for nobody"

@@ -8,6 +8,7 @@ from amqbroker.cluster.membership.register import Member
 from amqbroker.cluster.pace import STEPS_PER_TURN
 from amqbroker.node import Node
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.registry import registry_of
 from tests.support.store.keys import DiskKeys
 from tests.support.transports import WALL_AT_ZERO, Broker, NodeBroker
 
@@ -230,7 +231,9 @@ class MemoryCluster(Broker):
         self.run()
         while self.administered.cluster.handovers.rebalance(only_draining=True):
             self.advance(2 * STEP_S)
-        broker.cleanup.dismiss([client.id for client in broker.local_clients()], "maintenance")
+        broker.cleanup.dismiss(
+            [client.id for client in registry_of(broker).local_clients()], "maintenance"
+        )
         self._await(broker.cleanup.is_idle)
 
     def stop_cleanly(self, *names, sync_s=0.0):

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from pamqp.commands import Basic
 
 from amqbroker.management.parameters import clear_parameter, set_paused
+from amqbroker.sessions.registry import registry_of
 from amqbroker.transfer.relay.window import WINDOW_BYTES_MAX
 from tests.support.links.sites import FAR, FULL, numbers
 
@@ -207,7 +208,7 @@ def test_stopping_gives_up_on_a_silent_destination(sites):
     sites.advance(35)
     assert (sites.here.get_bodies("in"), sites.wires) == (numbers(3), [])
     assert not sites.sites["here"].node.relay.is_active
-    assert len(core(sites).clients) == 1
+    assert len(registry_of(core(sites)).clients) == 1
 
 
 def test_the_status_reports_the_source_backlog(sites):

@@ -3,6 +3,7 @@
 import pytest
 
 from amqbroker.management.parameters import clear_parameter, import_parameter
+from amqbroker.sessions.registry import registry_of
 from amqbroker.transfer.relay.engine import TICK_S
 from amqbroker.transfer.relay.intake import CHECK_INTERVAL_S
 from amqbroker.transfer.relay.link import Link
@@ -90,9 +91,9 @@ def test_a_turn_connects_and_ticks_a_limited_number_of_links(node: MemoryNode, m
     count = LINKS_PER_TURN + 10
     for number in range(count):
         add(node, number, paused=False)
-    while not node.broker.clients:
+    while not registry_of(node.broker).clients:
         node.node.end_turn(node.now)
-    assert len(node.broker.clients) == LINKS_PER_TURN
+    assert len(registry_of(node.broker).clients) == LINKS_PER_TURN
     node.advance(0.1)
     assert [status.state for status in node.node.relay.statuses()] == ["running"] * count
     ticked = []
