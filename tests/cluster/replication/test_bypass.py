@@ -79,6 +79,30 @@ def test_a_bypass_begins_only_when_the_other_replicas_have_its_entry_on_disk(nod
     assert cluster.confirmed == [0]
 
 
+def test_a_lost_connection_repays_nothing_before_its_queue_has_noticed_the_loss():
+    """A leader removes the mirrors of a lost connection from a few queues per turn. The first
+    queue here has no replica on `c`.
+    """
+    cluster = Cluster("bad")
+    ch, leader = cluster.publisher, broker(cluster, "b").cluster
+    nodes = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c", "node-d"]}
+    set_policy(cluster.administered, "/", "other", "^other$", nodes)
+    ch.declare_queue("other", durable=True)
+    cluster.advance(0.3)
+    cluster.late = {("b", "c")}
+    ch.publish(b"owed", key="other", properties=PERSISTENT)
+    cluster.wait(0.15)
+    assert cluster.confirmed == [0]
+    leader.laggards.is_enabled = False
+    cluster.until(lambda: not leader.queue_leaders.bypassed_node)
+    cluster.steps_per_turn = lambda _node: 1
+    cluster.turn()
+    cluster.cuts = {frozenset("bc")}
+    cluster.run()
+    assert leader.queue_leaders.debtor == "c"
+    assert list(cluster.register.bypasses.values()) == ["c"]
+
+
 @pytest.mark.long
 def test_a_controller_that_is_replaced_during_a_pause_answers_its_clients():
     cluster, _ = busy_cluster("c", "b")
