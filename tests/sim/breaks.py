@@ -12,6 +12,7 @@ from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.leadership import failover
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, planner, publish_numbers
+from amqbroker.cluster.replication.bypass import Bypass
 from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
 from amqbroker.core import serving
@@ -133,7 +134,7 @@ def _shrink_alone(patch):
 
     def look_at_those_who_answer(self):
         look(self)
-        self.has_lagging_replica = False
+        self.has_incomplete_replica = False
 
     patch(leader.QueueLeader, "refresh", look_at_those_who_answer)
 
@@ -610,15 +611,30 @@ PARTS = {
 }
 
 
+RULE_ASSERTIONS = [
+    (leader.Mirror, "_assert_transition"),
+    (leader.QueueLeader, "_assert_two_disks"),
+    (leader.QueueLeader, "_assert_safe_proposal"),
+    (Bypass, "_assert_rules"),
+]
+
+
 @contextmanager
-def broken(name):
-    """Apply the named break for the duration of the `with` block."""
+def broken(name, *, keeps_assertions=False):
+    """Apply the named break for the duration of the `with` block.
+
+    A leader asserts some of the rules. That would end a run before the simulation's own checks have
+    shown that they find the damage, so those assertions are normally disabled.
+    """
     undone = []
 
     def patch(owner, attribute, value):
         undone.append((owner, attribute, owner.__dict__[attribute]))
         setattr(owner, attribute, value)
 
+    if not keeps_assertions:
+        for owner, attribute in RULE_ASSERTIONS:
+            patch(owner, attribute, lambda *_: None)
     BREAKS[name](patch)
     try:
         yield

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.sim.bad_disks import breaks as disk_breaks
-from tests.sim.breaks import BREAKS, find
+from tests.sim.breaks import BREAKS, broken, find
 from tests.sim.bypasses import breaks as bypass_breaks
 from tests.support.cases import nightly_after
 from tests.support.interpreted import needs_interpreted
@@ -119,3 +119,18 @@ def test_every_break_has_a_starting_seed():
 def test_the_simulation_detects_each_broken_rule(name):
     seed, problem = find(name, range(SEEDS[name], SEEDS[name] + RUNS))
     assert problem, seed
+
+
+@pytest.mark.long
+@needs_interpreted
+@pytest.mark.parametrize(
+    ("name", "complaint"),
+    [
+        ("bypass-unrecorded", "a bypass has no entry"),
+        ("bypass-counts-leaving-mirror", "a bypass would leave one disk"),
+        ("bypass-leader-shrinks-early", "a debtor stays in sync"),
+    ],
+)
+def test_a_leader_asserts_the_rules_of_the_bypass(name, complaint):
+    with broken(name, keeps_assertions=True), pytest.raises(AssertionError, match=complaint):
+        bypass_breaks.RUNS[name]()

@@ -75,7 +75,7 @@ class PeerLink:
         # The local journal position that the peer must store before publishes can be confirmed.
         self.required_position: i64 = 0
         # The same for the queues that cannot bypass the peer (replication/bypass.py).
-        self.essential_position: i64 = 0
+        self.unbypassable_position: i64 = 0
         # All traffic during a bypass of the peer, and otherwise None.
         self.bypassed_bytes: UnstoredBytes | None = None
         # The write count of the last register that the peer has relayed.
@@ -170,7 +170,7 @@ class PeerLink:
         `limit` of -1 means no limit.
         """
         stored = self.peer_stored_position
-        required = self.essential_position if self.id == bypassed else self.required_position
+        required = self.unbypassable_position if self.id == bypassed else self.required_position
         return stored if stored < required and not 0 <= limit < stored else limit
 
     def owes(self, position: i64) -> bool:

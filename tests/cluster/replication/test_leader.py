@@ -27,7 +27,7 @@ def test_the_confirmed_position_follows_the_slowest_mirror():
     assert queue.has_stored(second.required_position)
     queue.first_missing_position = 3
     assert not queue.has_stored(second.required_position)
-    led.lagging_queues[queue.queue.id] = queue
+    led.incomplete_queues[queue.queue.id] = queue
     assert led.confirmed_up_to() == 2
 
 

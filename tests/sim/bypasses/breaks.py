@@ -95,7 +95,7 @@ RULES = {
         scripted.a_bypassed_mirror_does_not_become_the_only_one,
     ),
     "bypass-counts-leaving-mirror": (
-        _replaced(QueueLeader, "_nodes_to_dispense_with", lambda self: self.in_sync.recorded_nodes),
+        _replaced(QueueLeader, "_find_bypassable", lambda self: self.in_sync.recorded_nodes),
         scripted.a_leaving_mirror_does_not_count_as_the_second_disk,
     ),
     "bypass-eligible": (

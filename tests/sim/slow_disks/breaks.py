@@ -41,7 +41,7 @@ def _forget_in_flight(patch):
 
 
 def _keep_slow_mirror(patch):
-    patch(leader.QueueLeader, "_nodes_to_spare", lambda self: frozenset())
+    patch(leader.QueueLeader, "_choose_standbys", lambda self: frozenset())
 
 
 def _spare_needed_mirror(patch):
@@ -51,7 +51,7 @@ def _spare_needed_mirror(patch):
         slow = self._led_queues.slow_nodes - {self._led_queues.own_id}
         return slow & frozenset(self.placement.replicas)
 
-    patch(leader.QueueLeader, "_nodes_to_spare", spare_all)
+    patch(leader.QueueLeader, "_choose_standbys", spare_all)
 
 
 def _ignore_definitions(patch):

@@ -178,7 +178,7 @@ def check_nothing_is_under_way(cluster):
         assert not broker.journal.definitions_to_replicate, f"{node.name} has changes for nobody"
         others = broker.cluster
         tables = {
-            "queues that lack messages on a mirror": others.queue_leaders.lagging_queues,
+            "queues that lack messages on a mirror": others.queue_leaders.incomplete_queues,
             "queues that have more to settle": others.queue_leaders.queues_with_settlements,
             "leaders that are to come": others.mirrored_queues._pending_terms,
             "damaged replicas": others._broker.context.damage.damaged_replicas,
