@@ -78,7 +78,8 @@ class Run:
         self.uri, self.load = uri, load
         self._notify = notify
         self.queue = f"amqbroker-bench-{uuid.uuid4().hex[:12]}"
-        self.meter, self.outcome = Meter(load.size), Outcome()
+        self.meter = Meter(load.size)
+        self.outcome = Outcome()
         cost = (load.size + MESSAGE_OVERHEAD_BYTES) * load.publishers
         self.window = max(1, min(load.unconfirmed, IN_FLIGHT_BYTES_MAX // cost))
         self._lead = max(1, BACKLOG_BYTES_MAX // cost)

@@ -156,7 +156,8 @@ class Application:
             return True
         if self.disk_error and isinstance(error, DiskError):
             logger.error("this node cannot reopen its data directory: %s", error)
-            self.disk_error, self._must_reopen = str(error), True
+            self.disk_error = str(error)
+            self._must_reopen = True
             return True
         if self._has_served or not self._start_requested:
             return False

@@ -101,7 +101,8 @@ class Rebalancer:
             queue = self._broker.queues_by_id.get(queue_id)
             if queue is not None:
                 self.planned[queue_id] = Move(queue, goal, leaders.get(queue_id, ""))
-        self.total_count, self.done_count = len(self.planned), 0
+        self.total_count = len(self.planned)
+        self.done_count = 0
         if self.planned:
             self._broker.log(log.INFO, f"rebalance: moving replicas of {self.total_count} queues")
 

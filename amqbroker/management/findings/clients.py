@@ -36,7 +36,7 @@ class ClientFindings:
 
     def inspect(self, vhost: VirtualHost | None) -> None:
         """Add the problems of a virtual host, or for None those of refused clients."""
-        record = self._broker.refusals if vhost is None else vhost.client_problems
+        record = self._broker.handshake_problems if vhost is None else vhost.client_problems
         for group in record.current(self._broker.now):
             wanted = enumerate(filter(self._is_wanted, reversed(group)))
             self._listed += [(place, -each.latest_at, vhost, each) for place, each in wanted]

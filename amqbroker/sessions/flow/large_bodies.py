@@ -272,7 +272,8 @@ class LargeBodies(TimerTarget):
     def memory_measured(self, broker: Broker) -> None:
         """Grant the reservations that fit now."""
         memory = broker.memory
-        self._measured_bytes, self._completed_bytes = int(memory.bytes) + self.received_bytes, 0
+        self._measured_bytes = int(memory.bytes) + self.received_bytes
+        self._completed_bytes = 0
         memory.is_scarce &= (
             self._has_waiting() or self._reserved_bytes > 0 or self._has_waiting_read
         )

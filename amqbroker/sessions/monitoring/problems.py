@@ -75,7 +75,11 @@ def record_no_route(client: Client, kind: str, message: Message) -> None:
     problem = _add(client, kind, EXCHANGE, exchange, cause, routing_key)
     is_first = problem is not None and problem.count == 1
     broker = client.broker
-    if is_first and kind == client_problems.RETURNED and broker.return_lines.try_spend(broker.now):
+    if (
+        is_first
+        and kind == client_problems.RETURNED
+        and broker.return_log_budget.try_spend(broker.now)
+    ):
         broker.log(
             log.WARNING,
             f"{exchange_resource(exchange, client.vhost_name)} returned a message, because no "
@@ -193,7 +197,9 @@ def record_refusal(client: Client, user: str, reason: str) -> None:
         reason = reason.replace(f"user '{user}'", "unknown user")
         user = ""
     text = reason[:REASON_LENGTH_MAX]
-    problem = broker.refusals.add(client_problems.LOGIN_REFUSED, "", "", user, text, broker.now)
+    problem = broker.handshake_problems.add(
+        client_problems.LOGIN_REFUSED, "", "", user, text, broker.now
+    )
     _describe(problem, client, text)
 
 
