@@ -34,14 +34,14 @@ def test_queues_channels_and_clients_are_scheduled_once_per_turn(
         ch.publish(key="q")
         ch.send(Basic.Qos(prefetch_count=1))
     node.hand_over()
-    broker = node.broker
+    broker, registry = node.broker, node.node.registry
     assert [queue.name for queue in broker.context.scheduled_queues] == ["q"]
-    assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
-    assert broker.clients_with_output == [node.core_client(ch.peer)]
+    assert [channel.number for channel in registry.channels_to_confirm] == [ch.number]
+    assert registry.clients_with_output == [node.core_client(ch.peer)]
     node.paused = False
     node.run()
     assert (
         broker.context.scheduled_queues,
-        broker.channels_to_confirm,
-        broker.clients_with_output,
+        registry.channels_to_confirm,
+        registry.clients_with_output,
     ) == ([], [], [])
