@@ -3,9 +3,9 @@
 import pytest
 
 from amqbroker import queue_options as table
+from amqbroker.queues.rules.backoff import read_backoff
 from amqbroker.queues.rules.policies import effective_value
 from amqbroker.queues.types import CLASSIC_TYPE
-from amqbroker.queues.waiting.backoff import read_backoff
 
 
 def test_every_option_declaration_is_complete():

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING
 
 from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
 from amqbroker.queues.dead_letters.resumption import resume_dead_letters
-from amqbroker.queues.limits.stored_tokens import restore_tokens
+from amqbroker.queues.due_times import restore_due_times
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rates.stored_tokens import restore_tokens
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.stored import restore_statistics, save_statistics
-from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.schedule import restore_schedule
 
 if TYPE_CHECKING:

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.clock import WallClock
-from amqbroker.queues.dead_letters.discard import (
+from amqbroker.queues.discard import (
     DeadLetterInbox,
 )
-from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.queues.holders import Holders
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.paging.damage import DiskDamage
 from amqbroker.queues.paging.memory import Memory
 from amqbroker.queues.replication.horizon import Horizons
@@ -25,7 +25,7 @@ from amqbroker.queues.replication.watermark import PendingWatermarks
 from amqbroker.queues.statistics.ledger import NodeLedger
 from amqbroker.queues.statistics.totals import Census
 from amqbroker.queues.stored_state import StateWriters
-from amqbroker.queues.waiting.base import Quota
+from amqbroker.queues.waiting_messages import Quota
 from amqbroker.runtime.disposal import Disposal
 from amqbroker.runtime.log import LogLine
 from amqbroker.runtime.scheduler import (
@@ -37,9 +37,9 @@ from amqbroker.store.segments.outbox import SegmentOutbox
 if TYPE_CHECKING:
     from amqbroker.message import Message
     from amqbroker.queues.deduplication.cache import DeduplicationCache
+    from amqbroker.queues.due_times import DueTimes
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.traces.recorder import TraceRecorder
-    from amqbroker.queues.waiting.due_times import DueTimes
 
 # A message reaches this many queues at once, so that all of them see the same order.
 FAN_OUT_MAX: Final = 1_024

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, TERM_BITS, Entry, Message
-from amqbroker.queues.deduplication.link_ids import was_delivered_elsewhere, with_outgoing_link_id
 from amqbroker.queues.hidden_headers import as_seen_by_links, without_hidden_headers
+from amqbroker.queues.link_ids import was_delivered_elsewhere, with_outgoing_link_id
 from amqbroker.wire.properties import find_header, with_edited_headers
 from amqbroker.wire.tables import decode_checked_value
 

@@ -31,7 +31,7 @@ from amqbroker.queues.state_names import (
     STATES,
     UNACKNOWLEDGED,
 )
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line

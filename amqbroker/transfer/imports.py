@@ -20,9 +20,9 @@ from amqbroker.queues.dead_letters.headers import (
     has_dead_letter_marker,
     history_of,
 )
-from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits.admission import FROM_LINK, NEVER, REFUSED, fits, verdict
+from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, Upload

@@ -23,7 +23,7 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.dead_letters.discard import REJECTED
+from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.held_messages import HeldMessage, decode_held, encode_held, take_ready
 from amqbroker.queues.queue import Queue

@@ -74,7 +74,7 @@ HTTP_PREFIXES: Final = (
 )
 PROXY_PREFIXES: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
 
-# Announces that this broker hides link ids from consumers (queues/deduplication/link_ids.py).
+# Announces that this broker hides link ids from consumers (queues/link_ids.py).
 LINK_IDS_CAPABILITY: Final = "link_ids"
 # From a server, announces the consumer argument `x-link` (queues/consumers.py) and ordered
 # publishing (sessions/publish/confirms.py). From a client, requests ordered publishing.

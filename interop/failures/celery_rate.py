@@ -19,7 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from amqbroker.console.client import ControlClient
-from amqbroker.queues.limits.delivery_rate import LATENESS_MAX_S
+from amqbroker.queues.rates.delivery_rate import LATENESS_MAX_S
 from interop.cluster import three_nodes
 from interop.failures import celery_rate_tasks
 from interop.failures.celery_rate_tasks import BURST, PREFETCH, QUEUE, RATE_PER_S, app, note_time

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pamqp.commands import Basic, Channel, Queue, Tx
 
 from amqbroker.management.errors import ManagementError
-from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.progress import Progress
 from tests.model.driver import Driver
 from tests.model.node import Node
 from tests.model.rules import ID_HEADER, TICK_MS

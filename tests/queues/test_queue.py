@@ -8,7 +8,7 @@ from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
 from amqbroker.queues.context import QueueContext
-from amqbroker.queues.dead_letters.discard import REJECTED
+from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.statistics import reasons

@@ -19,9 +19,10 @@ from amqbroker.core import serving
 from amqbroker.core.dead_letters import router
 from amqbroker.node import Node
 from amqbroker.queues.deduplication import cache as deduplication
-from amqbroker.queues.limits import delivery_rate, length_limits
+from amqbroker.queues.limits import length_limits
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rates import delivery_rate
 from amqbroker.queues.replication import replica
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.queues.waiting import groups

@@ -4,7 +4,7 @@ from collections import Counter
 
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.sessions.registry import registry_of
 
 READY_OWNERS = ("the ready list", "DueTasks", "SkippedMessages", "MessageGroups")

@@ -3,7 +3,7 @@
 from amqbroker.core.definitions.policy_changes import QUEUE_UPDATE_COST
 from amqbroker.core.topology.deletion_jobs import CANCEL_COST
 from amqbroker.core.vhost import UNBIND_COST
-from amqbroker.queues.dead_letters.discard import DEAD_LETTER_COST
+from amqbroker.queues.discard import DEAD_LETTER_COST
 from amqbroker.runtime.scheduler import WORK_PER_TURN, Budget
 from amqbroker.sessions.client import CLOSE_COST
 from amqbroker.sessions.flow.blocking import NOTICE_COST

@@ -9,7 +9,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.dead_letters.loader import any_paged_out
 from amqbroker.queues.replication.replica import sole_owner
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.sessions.registry import registry_of
 from tests.support.balance import check_balance
 from tests.support.transports import NodeBroker

@@ -14,7 +14,7 @@ from amqbroker.api.http import Item
 from amqbroker.management.columns import QUEUE_COARSE_METRICS, QUEUE_METRICS
 from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
 from amqbroker.queue_options import STREAM
-from amqbroker.queues.dead_letters.discard import REASONS
+from amqbroker.queues.discard import REASONS
 from amqbroker.transfer.relay.status import RUNNING
 
 GAUGE: Final = "gauge"

@@ -30,9 +30,11 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.serving import begin_serving
 from amqbroker.errors import lost_queue_text
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues.dead_letters.discard import REJECTED
+from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import restore_eta
+from amqbroker.queues.header_times import NO_TIME
+from amqbroker.queues.progress import Progress
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.consumer_order import (
     restore_consumer_order,
@@ -51,9 +53,7 @@ from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.stream import Stream
-from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume import settling

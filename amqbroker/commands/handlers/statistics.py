@@ -32,7 +32,7 @@ from amqbroker.management.listings.statistics import (
     sampled_intervals,
     samples,
 )
-from amqbroker.queues.dead_letters.discard import REASONS
+from amqbroker.queues.discard import REASONS
 from amqbroker.runtime.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
 from amqbroker.server.loop.pauses import BACKGROUND
 from amqbroker.server.loop.runner import Runner

@@ -48,6 +48,7 @@ from amqbroker.core.dead_letters.unroutable import FailedRoute, UnroutableLetter
 from amqbroker.core.dead_letters.warnings import DeadLetterWarnings
 from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.message import PENDING, WRITTEN, Message
+from amqbroker.queues import link_ids
 from amqbroker.queues.dead_letters.checkpoint import (
     AWAITED,
     COPIED,
@@ -55,7 +56,9 @@ from amqbroker.queues.dead_letters.checkpoint import (
     DeadLetterCheckpoint,
     store_record,
 )
-from amqbroker.queues.dead_letters.discard import (
+from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadLetterBuilder, Death
+from amqbroker.queues.dead_letters.resumption import save_dead_letters
+from amqbroker.queues.discard import (
     DEAD_LETTER_COST,
     DROP_REASONS,
     MAXLEN,
@@ -64,9 +67,6 @@ from amqbroker.queues.dead_letters.discard import (
     REJECTED,
     DiscardBatch,
 )
-from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadLetterBuilder, Death
-from amqbroker.queues.dead_letters.resumption import save_dead_letters
-from amqbroker.queues.deduplication import link_ids
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.admission import IGNORE_LIMITS, NEVER, REFUSED, RESENT, fits, verdict
 from amqbroker.queues.limits.ttl import expect_expiry

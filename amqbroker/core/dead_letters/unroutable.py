@@ -17,10 +17,10 @@ from mypy_extensions import i64
 
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
-from amqbroker.queues.dead_letters.discard import DEAD_LETTER_COST
+from amqbroker.queues.discard import DEAD_LETTER_COST
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.runtime.scheduler import (
     Budget,
 )

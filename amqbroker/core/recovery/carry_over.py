@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.held_messages import HeldMessage
-from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
+from amqbroker.queues.rates.delivery_rate import WHOLE_QUEUE
 from amqbroker.queues.record import QueueRecord
 
 if TYPE_CHECKING:

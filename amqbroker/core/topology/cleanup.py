@@ -23,7 +23,7 @@ from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.statistics.reasons import Reason
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.runtime.scheduler import (
     Budget,
     Continuation,

@@ -13,13 +13,13 @@ from amqbroker.management.findings.queue_problems import (
     Problem,
 )
 from amqbroker.management.findings.queue_purposes import DELAYS, REPLIES, WORK, purpose_of
+from amqbroker.queues.diagnosis.failures import REPEATS_MIN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import oldest_age_s, oldest_ready_s
 from amqbroker.queues.statistics import reasons
-from amqbroker.queues.statistics.failures import REPEATS_MIN
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.wire.properties import expiration_ms, priority_of
 

@@ -14,12 +14,12 @@ from amqbroker.management.listings.connections import channel_name, describe_cli
 from amqbroker.management.search.collectors import Match
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.frameworks import ETA_HEADER
+from amqbroker.queues.header_times import time_in
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.waiting.groups import NO_KEY, format_key, key_of
-from amqbroker.queues.waiting.header_times import time_in
 from amqbroker.queues.waiting.schedule import NEVER
 from amqbroker.sessions.channel import Channel
 from amqbroker.transfer.leases import Leases

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters.discard import (
+from amqbroker.queues.discard import (
     NODE_UNROUTED_MAX,
     DiscardBatch,
 )

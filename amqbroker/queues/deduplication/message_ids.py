@@ -17,7 +17,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.dead_letters.headers import has_dead_letter_marker
-from amqbroker.queues.deduplication.link_ids import may_be_returning
+from amqbroker.queues.link_ids import may_be_returning
 from amqbroker.wire.properties import HEADERS, find_header, flags_of
 from amqbroker.wire.tables import (
     ARRAY,

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64
 
 from amqbroker.message import MOVED
-from amqbroker.queues.dead_letters.discard import MAXLEN
 from amqbroker.queues.delayed_exchange import delays
+from amqbroker.queues.discard import MAXLEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT

@@ -22,16 +22,16 @@ from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
-from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
+from amqbroker.queues.arrival_order import line_to_drop_from
+from amqbroker.queues.discard import EXPIRED, MAXLEN
+from amqbroker.queues.due_times import is_restoring
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import ETA_HEADER
-from amqbroker.queues.limits.arrival_order import line_to_drop_from
 from amqbroker.queues.limits.ttl import drop_expired, due_ms
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
-from amqbroker.queues.waiting.due_times import is_restoring
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import TERM_BITS
-from amqbroker.queues.dead_letters.discard import NODE_UNROUTED_MAX
+from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.limits import length_limits
 from amqbroker.queues.limits.ttl import drop_expired, next_expiry
 from amqbroker.queues.priorities import has_added_lines

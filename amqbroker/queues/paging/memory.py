@@ -25,8 +25,8 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message, evicted_message
 from amqbroker.queues.frameworks import eta_of, eta_placeholder
-from amqbroker.queues.streams.buffers import ReadBuffers
-from amqbroker.queues.waiting.header_times import NO_TIME
+from amqbroker.queues.header_times import NO_TIME
+from amqbroker.queues.paging.buffers import ReadBuffers
 from amqbroker.store.format.segment_file import SegmentWriter
 from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.outbox import (
@@ -216,7 +216,7 @@ class Memory:
         # Likewise for queues/waiting/group_cache.py.
         self.group_cache_bytes: i64 = 0
         self.packed_group_min: i64 = PACKED_GROUP_MIN
-        # How much less memory the packed entries take than objects (queues/waiting/packed.py).
+        # How much less memory the packed entries take than objects (queues/packed_entries.py).
         self.saved_by_packing: i64 = 0
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes. The threshold follows

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.consumers import FIRST_LINK_CLIENT_ID
 from amqbroker.queues.dead_letters.checkpoint import DeadLetterCheckpoint, stored_record
+from amqbroker.queues.due_times import PAGE_INDEXES, waiting_indexes
 from amqbroker.queues.replication.consumer_order import key_of, was_active
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.stored_state import load_state, save_state, state_names
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.queues.waiting.due_times import PAGE_INDEXES, waiting_indexes
 from amqbroker.store.ranges import difference
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ one only when all in-sync replicas have synced the new one.
 The window doubles whenever it holds deliveries up. A queue without a backlog has no horizon.
 
 Scheduled messages leave in the order of their times, so they have a *due horizon*: a time from
-which none was delivered. It exempts those whose stored due times (queues/waiting/due_times.py) are
+which none was delivered. It exempts those whose stored due times (queues/due_times.py) are
 not flagged as redelivered. It only moves forward, whatever the clock does.
 
 The horizon is a state record. A replica may trust it only if it has stayed in sync, and after a

@@ -11,12 +11,12 @@ from typing import Final
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, VOLATILE, WRITTEN, index_of
+from amqbroker.queues.due_times import due_times_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
+from amqbroker.queues.packed_entries import PackedEntries
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.replica import store_delivery_count
-from amqbroker.queues.waiting.due_times import due_times_of
-from amqbroker.queues.waiting.packed import PackedEntries
 from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.ranges import ranges_of
 from amqbroker.store.segments.segment import Segment

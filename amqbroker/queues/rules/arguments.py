@@ -28,7 +28,7 @@ from amqbroker.queue_options import (
 )
 from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
 
-# Delayed retries (queues/waiting/backoff.py).
+# Delayed retries (queues/rules/backoff.py).
 RETRY_TYPE: Final = "x-delayed-retry-type"
 RETRY_MIN: Final = "x-delayed-retry-min"
 RETRY_MAX: Final = "x-delayed-retry-max"
@@ -37,7 +37,7 @@ NO_RETRY: Final = "disabled"
 # Message groups (queues/waiting/groups.py).
 GROUP_HEADER: Final = "x-group-header"
 GROUP_LIMIT: Final = "x-group-limit"
-# Delivery rate limits (queues/limits/delivery_rate.py). A burst size needs a rate in the same
+# Delivery rate limits (queues/rates/delivery_rate.py). A burst size needs a rate in the same
 # arguments or policy.
 GROUP_RATE: Final = "x-group-delivery-rate"
 RATE_OF_BURST: Final = {

@@ -10,9 +10,7 @@ list, and delegates everything else to `Queue.stream`.
     storage.py        finds messages by offset or time
     recent.py         keeps the newest of those messages in memory
     reader.py         reads messages in order, from memory or from segments
-    buffers.py        limits the memory of all readers of a node
     subscription.py   the arguments of a consumer
-    progress.py       a consumer's position, which its own node also tracks for a failover
     cursors.py        delivers to consumers, and keeps one consumer active for each name
     checkpoint.py     the durable state: named offsets and the committed offset
     retention.py      removes the oldest messages

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.progress import Progress
 from amqbroker.queues.record import QueueRecord
-from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.storage import Storage
 from amqbroker.store.journal.replacing import DependentDefinition
 from amqbroker.wire.tables import decode_table, encode_table

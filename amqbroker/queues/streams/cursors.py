@@ -20,10 +20,10 @@ from mypy_extensions import i64
 from amqbroker.message import IN_STREAM, RELEASED_MESSAGE, Message
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.progress import Progress
 from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.streams.checkpoint import Bookmark, Checkpoint
 from amqbroker.queues.streams.filter_index import FilterIndex
-from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.stamps import time_of
 from amqbroker.queues.streams.storage import NO_OFFSET, Storage

@@ -20,6 +20,7 @@ from amqbroker.message import Entry, Message
 from amqbroker.queues.clock import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.progress import Progress
 from amqbroker.queues.replication.placement import (
     OFFSETS_PER_RESERVATION,
     REMOTE_LEADER,
@@ -33,7 +34,6 @@ from amqbroker.queues.streams import retention
 from amqbroker.queues.streams.checkpoint import NAMES_MAX, UNKNOWN_POSITION, Bookmark, Checkpoint
 from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
 from amqbroker.queues.streams.peek import Peek
-from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.reissue import Reissue
 from amqbroker.queues.streams.sizes import Sizes

@@ -14,7 +14,7 @@ from mypy_extensions import i64
 
 from amqbroker.config.model import Tracing
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE, Message
-from amqbroker.queues.dead_letters import discard
+from amqbroker.queues import discard
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.reasons import Reason
@@ -152,7 +152,7 @@ class TracedLine:
             stage.details["amqbroker.retry.delay_ms"] = delay_ms
 
     def dead_lettering(self, entry: QueueEntry, reason: int) -> None:
-        """End the current stage for one of the reasons in queues/dead_letters/discard.py, and begin
+        """End the current stage for one of the reasons in queues/discard.py, and begin
         dead-lettering.
         """
         stage = None if entry.is_refused() else self._find_or_adopt(entry)

@@ -12,7 +12,7 @@ from pamqp.base import Frame
 
 from amqbroker.errors import AmqpError, not_implemented, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues.dead_letters.discard import REJECTED
+from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import clear_global_prefetch_flags

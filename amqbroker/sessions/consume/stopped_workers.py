@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of, is_task
-from amqbroker.queues.waiting.header_times import NO_TIME
+from amqbroker.queues.header_times import NO_TIME
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client

@@ -21,7 +21,7 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import ALL
 from amqbroker.queues.statistics.stored import sample_ages, save_ledger
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.runtime.traffic import (
     SAMPLE_INTERVAL_S,
     SAMPLES_DEFAULT,

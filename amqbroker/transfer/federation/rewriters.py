@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.exchanges.federation_upstream import RECEIVED_FROM, may_forward
-from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import (

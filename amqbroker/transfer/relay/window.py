@@ -24,8 +24,8 @@ from typing import Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
-from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.limits.admission import UNLIMITED
+from amqbroker.queues.link_ids import without_link_id
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.stream_position import StreamPosition, landmark_digest

@@ -9,7 +9,7 @@ from mypy_extensions import i64
 from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.unroutable import names_a_lasting_queue
 from amqbroker.queues.context import QueueContext
-from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
 from amqbroker.wire.addresses import encode_address

@@ -7,8 +7,8 @@ import pytest
 
 from amqbroker.management.policies import set_policy
 from amqbroker.message import WRITTEN, Entry, Message
+from amqbroker.queues.due_times import PAGE_INDEXES
 from amqbroker.queues.replication.transient_messages import SYNC_BYTES
-from amqbroker.queues.waiting.due_times import PAGE_INDEXES
 from amqbroker.store.format.segment_file import SegmentWriter
 from amqbroker.store.journal.journal import Journal
 from tests.support.cases import nightly_after

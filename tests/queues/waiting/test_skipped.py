@@ -4,9 +4,9 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.queue_settings import change_queue
+from amqbroker.queues.move_scan import FOUND, QueueScan
 from amqbroker.queues.state_names import READY, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
-from amqbroker.queues.waiting.move_scan import FOUND, QueueScan
 from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE
 from amqbroker.runtime.scheduler import WORK_PER_TURN
 from tests.queues.waiting.groups import GROUPS, bodies

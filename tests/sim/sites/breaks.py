@@ -3,8 +3,8 @@
 from contextlib import suppress
 from functools import partial
 
+from amqbroker.queues import link_ids
 from amqbroker.queues.deduplication import cache as deduplication
-from amqbroker.queues.deduplication import link_ids
 from amqbroker.transfer.relay import connection, intake, link, window
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.shovels.provider import ShovelDriver

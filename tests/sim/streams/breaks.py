@@ -3,8 +3,9 @@
 from functools import partial
 
 from amqbroker.cluster.transport.messages import claim
+from amqbroker.queues import progress
 from amqbroker.queues.replication.placement import OffsetRange
-from amqbroker.queues.streams import cursors, progress, stream
+from amqbroker.queues.streams import cursors, stream
 from tests.sim.streams import runs
 
 

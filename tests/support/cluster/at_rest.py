@@ -19,7 +19,7 @@ from amqbroker.cluster.transport.messages.claim import RemoteClaim
 from amqbroker.cluster.transport.messages.settle import Settlement
 from amqbroker.core.cluster_api import Spoolable
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
-from amqbroker.queues.dead_letters.discard import DiscardBatch
+from amqbroker.queues.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.registry import registry_of

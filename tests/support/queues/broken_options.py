@@ -1,7 +1,7 @@
 """Deliberate defects of jitter and priorities, which the model and the simulation must detect."""
 
 from amqbroker.queues import priorities
-from amqbroker.queues.waiting.backoff import Backoff
+from amqbroker.queues.rules.backoff import Backoff
 
 
 def _jitter_lengthens(patch):

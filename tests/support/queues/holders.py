@@ -1,6 +1,6 @@
 """Inspection of a node's registry of holders."""
 
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting_messages import WaitingMessages
 
 
 def waiting_lists(node):

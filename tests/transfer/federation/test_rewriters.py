@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.queues.deduplication.link_ids import LinkIdGenerator, without_link_id
+from amqbroker.queues.link_ids import LinkIdGenerator, without_link_id
 from amqbroker.transfer.federation.rewriters import (
     ExchangeRewriter,
     FederationRewriter,

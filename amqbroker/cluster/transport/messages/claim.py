@@ -7,7 +7,7 @@ from typing import Final, final
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.definitions import encoding
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.wire.tables import decode_table
 

@@ -7,8 +7,8 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.queues.header_times import NO_TIME
 from amqbroker.queues.waiting.groups import NO_KEY
-from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REQUEUE
 
 # The index that encodes a `ConsumerLeft`.

@@ -8,8 +8,8 @@ from amqbroker.management.findings.idle_consumers import idle_reason
 from amqbroker.management.policies import clear_policy, set_operator_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
-from amqbroker.queues.limits import delivery_rate
 from amqbroker.queues.limits.ttl import handle_clock_jump
+from amqbroker.queues.rates import delivery_rate
 from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.transfer.leases import Leases
 from tests.queues.limits.expiry import ready, timers

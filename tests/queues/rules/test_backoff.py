@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import TIME_MS_MAX
-from amqbroker.queues.waiting.backoff import Backoff, read_backoff
+from amqbroker.queues.rules.backoff import Backoff, read_backoff
 from tests.support.cases import long_after
 
 INTEGER_MAX = 2**63 - 1

@@ -3,8 +3,8 @@
 import pytest
 from pamqp.commands import Queue
 
+from amqbroker.queues.paging.buffers import BUDGET_DIVISOR
 from amqbroker.queues.paging.memory import SMALL_READ_BYTES
-from amqbroker.queues.streams.buffers import BUDGET_DIVISOR
 from tests.support.queues.streams import Reader, declare, publish
 
 COUNT = 24

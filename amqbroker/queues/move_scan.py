@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.due_times import is_restoring
 from amqbroker.queues.limits.ttl import drop_expired
 from amqbroker.queues.paging.lookup import EvictedMessageReader, UnreadLoader, unread_segment_of
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.paging.page_in import page_in
 from amqbroker.queues.sorted_entries import precedes
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
-from amqbroker.queues.waiting.base import WaitingMessages
-from amqbroker.queues.waiting.due_times import is_restoring
 from amqbroker.queues.waiting.retries import delay_again
 from amqbroker.queues.waiting.skipped import skip
+from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.store.line_ids import rank_of
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import clear_policy, set_policy
-from amqbroker.queues.deduplication.link_ids import ENTRY_PREFIX, ID_BYTES
-from tests.queues.deduplication.link_ids import declare, send, take
+from amqbroker.queues.link_ids import ENTRY_PREFIX, ID_BYTES
+from tests.queues.link_ids import declare, send, take
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import kill_leader

@@ -24,8 +24,8 @@ from amqbroker.queues.stored_state import (
 from amqbroker.runtime.scheduler import Budget
 
 if TYPE_CHECKING:
-    from amqbroker.queues.limits.delivery_rate import RateLimit
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.rates.delivery_rate import RateLimit
 
 # The names of the clock records of the two limits, and the prefixes of their other records.
 QUEUE_RATE: Final = "rate"

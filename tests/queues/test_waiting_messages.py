@@ -4,7 +4,7 @@ from pamqp.commands import Basic
 
 from amqbroker.queues.state_names import BLOCKED, DELAYED
 from amqbroker.queues.states import count_in
-from amqbroker.queues.waiting.base import (
+from amqbroker.queues.waiting_messages import (
     SMALL_BACKLOG_MAX,
     WAITING_ENTRY_BYTES,
     WATERMARK_DIVISOR,

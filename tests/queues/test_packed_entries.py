@@ -7,9 +7,9 @@ import pytest
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.message import IN_SEGMENT, VOLATILE, WRITTEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.packed_entries import PAGE_INDEXES, PackedEntries
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.states import blocked_groups
-from amqbroker.queues.waiting.packed import PAGE_INDEXES, PackedEntries
 from tests.queues.waiting.groups import GROUPS, bodies, declare, publish
 from tests.queues.waiting.retries import consumer
 from tests.support.budgets import SHARE

@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.limits.arrival_order import PRUNE_INTERVAL
+from amqbroker.queues.arrival_order import PRUNE_INTERVAL
 from tests.support.queues.paging import PagingNode
 from tests.support.queues.priorities import QUORUM, publish, take_all
 

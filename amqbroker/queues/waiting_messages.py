@@ -7,7 +7,7 @@ peeking, moving and finding the oldest message need no scan.
 
 Their bodies are paged out under memory pressure (core/resources/page_out.py), but their entries
 stay in memory. `Quota` limits the number of these entries across all queues of a node. Packed
-entries (packed.py) count by their size, which is about a tenth.
+entries (packed_entries.py) count by their size, which is about a tenth.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.packed_entries import PackedEntries
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting.packed import PackedEntries
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queue_options import per_second
-from amqbroker.queues.limits.stored_tokens import StoredTokens
+from amqbroker.queues.rates.stored_tokens import StoredTokens
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,

@@ -1,0 +1,4 @@
+"""What a leader observes about a queue's consumers, for the findings of `ctl diagnose`.
+
+failures.py notices deliveries that keep failing, and holds.py those that take too long.
+"""
