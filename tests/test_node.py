@@ -12,7 +12,8 @@ from pamqp import base, body, commands, frame, header
 from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.config import Config, Store
 from amqbroker.node import Node, PeerInfo
-from amqbroker.queues.queue import OUTPACED_BACKLOG_MIN, Queue
+from amqbroker.queues.delivery import OUTPACED_BACKLOG_MIN
+from amqbroker.queues.queue import Queue
 from amqbroker.sessions.registry import registry_of
 from amqbroker.store.journal.journal import Journal
 from tests.support.messages import PERSISTENT

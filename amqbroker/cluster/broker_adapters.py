@@ -24,7 +24,7 @@ from amqbroker.core.topology.deletions import resume_deletions
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.replication.placement import REMOTE_LEADER, read_placement
+from amqbroker.queues.replication.placement import read_placement
 from amqbroker.queues.rules.settings import read_settings
 from amqbroker.queues.types import QueueType, type_of
 from amqbroker.sessions.remote import remote_sessions
@@ -296,7 +296,7 @@ class BrokerHost(ClusterHost):
         """
         is_doubtful = self.components.departure.may_have_nacked_messages()
         for queue in self._broker.queues_by_id.values():
-            if queue.role != REMOTE_LEADER and (is_doubtful or queue.placement is not None):
+            if queue.is_served() and (is_doubtful or queue.placement is not None):
                 for line in queue.lines():
                     line.mark_all_redelivered()
 

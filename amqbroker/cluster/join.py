@@ -19,7 +19,6 @@ from amqbroker.cluster.replication.replacements import former_ids
 from amqbroker.cluster.ticks import Ticker
 from amqbroker.core.broker import Broker
 from amqbroker.core.topology.delay_queues import is_shared
-from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.store.journal.local_records import local_records
 from amqbroker.store.recovery.replay import Recovered
 
@@ -63,7 +62,8 @@ def join(
     broker.context.forwarder = components.queues
     for queue in broker.all_queues():
         if is_shared(queue.name):
-            queue.role = SOLE_REPLICA if queue.leader in ("", components.node_id) else REMOTE_LEADER
+            if queue.leader not in ("", components.node_id):
+                queue.cancel_serving()
             queue.touch()
             broker.queues_by_id[queue.id] = queue
             components.failover.queue_recovered(queue)

@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.resources.output_budget import OutputShare
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.server.spool.backlog import Backlog
 
 if TYPE_CHECKING:
@@ -94,7 +93,7 @@ def _expected_bytes(broker: Broker, arguments: Mapping[str, object]) -> int:
     count, size = arguments.get("count", 1), arguments.get("body_bytes_max", WHOLE_BODY)
     if queue is None or not isinstance(count, int) or not isinstance(size, int):
         return 0
-    if queue.role != REMOTE_LEADER:
+    if queue.is_served():
         count = min(count, queue.ready_count())
         size = queue.ready_bytes() // max(queue.ready_count(), 1)
         size = max(size, queue.first_line().head_bytes())

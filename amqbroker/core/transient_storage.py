@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.dead_letters.backlog import loading_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.transient_messages import store_transient
 from amqbroker.queues.unacked import Holder
 from amqbroker.runtime.scheduler import Budget, Job
@@ -66,7 +66,7 @@ class TransientStorage(Job):
 
     def _store(self, queue: Queue) -> bool:
         """Store as much as the batch allows, and return whether nothing remains."""
-        if queue.deleted or queue.role == REMOTE_LEADER or queue.line.log is None:
+        if queue.deleted or not queue.is_served() or queue.line.log is None:
             return True
         if self._allowance > 0:
             held = held_entries(self._broker, queue)
@@ -99,5 +99,5 @@ def held_entries(broker: Broker, queue: Queue) -> list[QueueEntry]:
         if entry.line.queue is queue
     ]
     found.extend([entry for entry in broker.dead_letters.entries() if entry.line.queue is queue])
-    found.extend(queue.loading_dead_letters())
+    found.extend([entry for each in loading_dead_letters(queue) for entry in each])
     return found

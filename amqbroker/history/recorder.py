@@ -11,7 +11,6 @@ from amqbroker.core.events.audit import is_permanent
 from amqbroker.history.rows import ZERO_LEVEL, Level, Numbers, RowBuffer, key_of
 from amqbroker.management.listings.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, samples
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import oldest_ready_s
 from amqbroker.queues.statistics.queue_map import QueueMap, QueueSet
 from amqbroker.runtime.traffic import History
@@ -52,7 +51,7 @@ class ChartRecorder:
         # A deleted queue comes first, because a new queue may have its name.
         for chunk in chunks_of(list(self._readings)):
             for queue in chunk:
-                if queue.deleted or queue.role == REMOTE_LEADER:
+                if queue.deleted or not queue.is_served():
                     self._read_queue(queue, now_s)
                     if queue.deleted:
                         self._forget(queue)
@@ -90,7 +89,7 @@ class ChartRecorder:
 
     def _read_queue(self, queue: Queue, now_s: int) -> None:
         traffic = queue.traffic
-        is_served = not queue.deleted and queue.role != REMOTE_LEADER
+        is_served = not queue.deleted and queue.is_served()
         ready = int(queue.ready_count()) if is_served else 0
         unacknowledged = int(queue.unacked_messages()) if is_served else 0
         delivered = (

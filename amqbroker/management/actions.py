@@ -29,10 +29,9 @@ from amqbroker.management.listings.connections import connection_pid
 from amqbroker.management.lookup import check_short_string, find_vhost
 from amqbroker.management.values import field_value_error, to_json
 from amqbroker.message import MANDATORY, Message
+from amqbroker.queues.emptiness import is_empty
 from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.states import is_empty
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.registry import registry_of
 from amqbroker.wire.properties import PERSISTENT, decode_properties, encode_header
@@ -69,7 +68,7 @@ def check_is_leader(queue: Queue) -> None:
     """Raise a temporary `ManagementError` unless this node serves the queue. A command can reach
     a node just before or after its term as the leader.
     """
-    if queue.role == REMOTE_LEADER:
+    if not queue.is_served():
         raise leader_changed_error(queue.name)
 
 

@@ -19,8 +19,7 @@ from amqbroker.management.errors import (
 from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.management.lookup import check_name
 from amqbroker.queues.queue import Queue, QueueHost
-from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError
+from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError, stream_of
 from amqbroker.queues.streams.subscription import FIRST, NEXT
 from amqbroker.runtime import log
 
@@ -28,11 +27,11 @@ from amqbroker.runtime import log
 def find_stream(broker: Broker, vhost: str, name: str) -> Stream:
     """Return a stream that this node leads, or raise `ManagementError`."""
     queue = find_queue(broker, vhost, name)
-    if queue.stream is None:
+    if (stream := stream_of(queue)) is None:
         text = f"{queue_resource(name, vhost)} is not a stream, so it has no offsets"
         raise ManagementError(BAD_ARGUMENT, text)
     check_is_leader(queue)
-    return queue.stream
+    return stream
 
 
 def set_offset(
@@ -103,8 +102,8 @@ def _all_offsets(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[OffsetIt
 def _offsets_of(_broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[OffsetItem]:
     for vhost in vhosts:
         queue = vhost.queues.get(name)
-        if queue is not None and queue.stream is not None and queue.role != REMOTE_LEADER:
-            yield from [OffsetItem(vhost, queue, named) for named in queue.stream.named_offsets()]
+        if queue is not None and (stream := stream_of(queue)) is not None and queue.is_served():
+            yield from [OffsetItem(vhost, queue, named) for named in stream.named_offsets()]
 
 
 STREAM_OFFSETS: Final[ListingSpec[OffsetItem]] = ListingSpec(

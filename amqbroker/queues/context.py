@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.clock import WallClock
+from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.discard import (
     DeadLetterInbox,
 )
@@ -36,8 +37,8 @@ from amqbroker.store.segments.outbox import SegmentOutbox
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
-    from amqbroker.queues.deduplication.cache import DeduplicationCache
     from amqbroker.queues.due_times import DueTimes
+    from amqbroker.queues.feature import Admission, Features
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.traces.recorder import TraceRecorder
 
@@ -64,8 +65,18 @@ class Forwarder:
         raise NotImplementedError
 
 
-def _leave_to_collector(queue: Queue) -> None:
-    pass
+class QueueOwner:
+    """The services that the broker provides to its queues."""
+
+    def free(self, queue: Queue) -> None:
+        """Break the reference cycles of a deleted queue, once nothing uses it."""
+
+    def is_kept(self, queue: Queue) -> bool:
+        """Return whether a queue must stay although no client uses it."""
+        return False
+
+    def expire(self, queue: Queue) -> None:
+        """Delete a queue that has been unused for its idle timeout."""
 
 
 @final
@@ -74,12 +85,16 @@ class QueueContext:
 
     def __init__(
         self,
+        features: Features,
         memory: Memory | None = None,
         holders: Holders | None = None,
         random: Random | None = None,
         traces: TraceRecorder | None = None,
-        free_queue: Callable[[Queue], None] | None = None,
+        owner: QueueOwner | None = None,
     ) -> None:
+        self.features = features
+        # The consumers of every queue that this node does not serve. There are none.
+        self.no_consumers = Consumers(False)
         self.memory = memory if memory is not None else Memory(SegmentOutbox(bytes(8)))
         self.scheduler = Scheduler()
         self.budget = self.scheduler.budget
@@ -89,8 +104,7 @@ class QueueContext:
         self.changed_due_times: list[DueTimes] = []
         self.horizons = Horizons()
         self.forwarder: Forwarder | None = None
-        # Has the reference cycles of a deleted queue broken (core/topology/cleanup.py).
-        self.free_queue = free_queue if free_queue is not None else _leave_to_collector
+        self.owner = QueueOwner() if owner is None else owner
         # The monotonic time of the last input, in seconds.
         self.now = 0.0
         # Whether this node is cut off from the cluster. Deliveries and publishes then wait, because
@@ -102,8 +116,8 @@ class QueueContext:
         # The last time that a queue still had a long backlog after all its consumers were busy.
         self.outpaced_at = -1.0
         self.dead_letters = DeadLetterInbox()
-        # The deduplication caches that have new ids for the next batch.
-        self.dirty_caches: list[DeduplicationCache] = []
+        # The admissions that have records for the next batch.
+        self.dirty_admissions: list[Admission] = []
         self.link_ids = LinkIdGenerator(random)
         self.pending_watermarks = PendingWatermarks(self.scheduler.commands)
         # The limit on a single queue's delayed messages, and separately on its blocked messages.

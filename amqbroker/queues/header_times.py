@@ -8,8 +8,7 @@ from typing import Final
 from librt.strings import read_i64_be
 from mypy_extensions import i64
 
-from amqbroker.queues.deduplication.message_ids import find_value
-from amqbroker.wire.properties import find_entry
+from amqbroker.wire.properties import find_entry, find_value
 from amqbroker.wire.tables import (
     BINARY,
     DATETIME_SECONDS_MAX,

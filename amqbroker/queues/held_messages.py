@@ -9,7 +9,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import evicted_message
 from amqbroker.queues.paging.lookup import take_unread
-from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.queues.waiting.groups import NO_KEY, MessageGroups
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -49,7 +49,7 @@ class HeldMessage:
             entry.expires_at = self.expires_at
             if entry.message.is_evicted():
                 entry.message = evicted_message(self.size)
-            groups = entry.line.queue.groups
+            groups = entry.line.queue.find(MessageGroups)
             if groups is not None:
                 groups.assign_slot(entry, self.group_key)
         return entry
@@ -57,7 +57,7 @@ class HeldMessage:
 
 def encode_held(entry: QueueEntry, value: int) -> bytes:
     """Encode a delayed or unacknowledged message as a `HeldMessage`."""
-    groups = entry.line.queue.groups
+    groups = entry.line.queue.find(MessageGroups)
     key = NO_KEY if groups is None else groups.key_at(entry.index)
     counts = (entry.deliveries, entry.expires_at, entry.message.body_bytes(), value, len(key))
     return HELD.pack(entry.queue_id, entry.index, *counts) + key

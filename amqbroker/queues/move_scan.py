@@ -18,14 +18,16 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.due_times import is_restoring
-from amqbroker.queues.limits.ttl import drop_expired
+from amqbroker.queues.limits.ttl import drop_expired, may_expire
 from amqbroker.queues.paging.lookup import EvictedMessageReader, UnreadLoader, unread_segment_of
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.paging.page_in import page_in
 from amqbroker.queues.sorted_entries import precedes
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
-from amqbroker.queues.waiting.retries import delay_again
-from amqbroker.queues.waiting.skipped import skip
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.retries import delay_again, retries_of
+from amqbroker.queues.waiting.schedule import Schedule, ensure_schedule, is_task
+from amqbroker.queues.waiting.skipped import SkippedMessages, skip
 from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.store.line_ids import rank_of
 
@@ -113,14 +115,14 @@ class QueueScan(ReadHandler):
         queue = self._queue
         if is_restoring(queue):
             return AWAITING_HEAD
-        if queue.skipped is not None and queue.skipped.is_returning:
+        if (skipped := queue.find(SkippedMessages)) is not None and skipped.is_returning:
             # The scan does not visit skipped messages.
-            queue.skipped.restore_some()
+            skipped.restore_some()
             return AGAIN
-        if queue.needs_message_checks and queue.may_expire() and drop_expired(queue, 1, False) > 0:
+        if queue.needs_message_checks and may_expire(queue) and drop_expired(queue, 1, False) > 0:
             queue.wake()
             return AGAIN
-        if queue.schedule is not None and queue.schedule.clear_heads(1) > 0:
+        if (schedule := queue.find(Schedule)) is not None and schedule.clear_heads(1) > 0:
             return AGAIN
         if self._awaits_commit():
             return AWAITING_HEAD
@@ -144,32 +146,34 @@ class QueueScan(ReadHandler):
         """Take the current message out of the queue, and count it as unacknowledged."""
         queue, entry = self._queue, scanned.entry
         if scanned.state == DELAYED:
-            assert queue.retries is not None, queue.name
-            scanned.due_at = queue.retries.due_at(entry)
-            queue.retries.take_by_index(entry.queue_id, entry.index)
+            retries = retries_of(queue)
+            assert retries is not None, queue.name
+            scanned.due_at = retries.due_at(entry)
+            retries.take_by_index(entry.queue_id, entry.index)
         elif scanned.state == SCHEDULED:
-            listed = queue.ensure_schedule().find(entry.queue_id, entry.index)
+            listed = ensure_schedule(queue).find(entry.queue_id, entry.index)
             assert listed is not None, queue.name
             scanned.scheduled_ms = listed.due_ms()
-            queue.ensure_schedule().remove(listed)
+            ensure_schedule(queue).remove(listed)
             if listed is not entry:
                 entry.line.pick(entry)
         elif scanned.state == BLOCKED:
-            assert queue.groups is not None, queue.name
-            queue.groups.take(entry)
+            groups = queue.find(MessageGroups)
+            assert groups is not None, queue.name
+            groups.take(entry)
         else:
             if entry.message.is_evicted():
                 page_in(entry, scanned.message)
-            if queue.groups is not None:
-                queue.groups.acquire_slot(entry)
+            if (groups := queue.find(MessageGroups)) is not None:
+                groups.acquire_slot(entry)
             if entry.outstanding:
-                queue.ensure_schedule().due_tasks.take(entry)
+                ensure_schedule(queue).due_tasks.take(entry)
             elif self._wanted is None or _is_head(entry):
                 entry.line.ready.take()
             else:
                 entry.line.pick(entry)
-        if queue.schedule is not None:
-            scanned.exemption = queue.schedule.exemptions.find(entry.queue_id, entry.index)
+        if (schedule := queue.find(Schedule)) is not None:
+            scanned.exemption = schedule.exemptions.find(entry.queue_id, entry.index)
         entry.line.record_latency(entry)
         entry.outstanding = True
         entry.consumer = None
@@ -199,14 +203,14 @@ class QueueScan(ReadHandler):
             if scanned.state == DELAYED:
                 delay_again(self._queue, entry, scanned.due_at)
             elif scanned.state == SCHEDULED:
-                schedule = self._queue.ensure_schedule()
-                entry.set_scheduled_task(schedule.is_task(scanned.message))
+                schedule = ensure_schedule(self._queue)
+                entry.set_scheduled_task(is_task(self._queue, scanned.message))
                 schedule.add_stub(entry, scanned.scheduled_ms)
                 self._queue.needs_message_checks = True
                 ready.append(entry)
             else:
                 if (task := scanned.exemption) is not None:
-                    self._queue.ensure_schedule().exempt_task(task, task.due_ms())
+                    ensure_schedule(self._queue).exempt_task(task, task.due_ms())
                 ready.append(entry)
         if ready:
             self._queue.make_ready(ready)
@@ -220,8 +224,8 @@ class QueueScan(ReadHandler):
         """Return the skipped messages to the ready list."""
         queue = self._queue
         self._reading_entry = None
-        if queue.skipped is not None:
-            queue.put_back(queue.skipped.take_all())
+        if (skipped := queue.find(SkippedMessages)) is not None:
+            queue.put_back(skipped.take_all())
             queue.wake()
 
     def is_head_known(self) -> bool:
@@ -250,7 +254,7 @@ class QueueScan(ReadHandler):
             return self._visit_waiting(waiting, state)
         entry = line.ready.find(index)
         if entry is not None:
-            schedule = self._queue.schedule
+            schedule = self._queue.find(Schedule)
             is_marked = schedule is not None and schedule.find(line.id, index) is not None
             return self._set_found(entry, entry.message, SCHEDULED if is_marked else READY)
         segment = unread_segment_of(line, index)
@@ -287,24 +291,19 @@ class QueueScan(ReadHandler):
 
     def _next_waiting(self) -> tuple[QueueEntry | None, str]:
         """Return the next message that waits outside the ready lists, and its state."""
-        queue = self._queue
-        first, state = self._next_waiting_entry(queue.groups), BLOCKED
-        others: list[tuple[WaitingMessages | None, str]] = [
-            (queue.retries, DELAYED),
-            (queue.schedule, SCHEDULED),
-            (None if queue.schedule is None else queue.schedule.due_tasks, READY),
-        ]
-        for waiting, other_state in others:
-            entry = self._next_waiting_entry(waiting)
+        first: QueueEntry | None = None
+        state = READY
+        for waiting in self._queue.waiting_lists():
+            entry = (
+                None if isinstance(waiting, SkippedMessages) else self._next_waiting_entry(waiting)
+            )
             if entry is not None and (
                 first is None or precedes(entry, first.queue_id, first.index)
             ):
-                first, state = entry, other_state
+                first, state = entry, waiting.state
         return first, state
 
-    def _next_waiting_entry(self, waiting: WaitingMessages | None) -> QueueEntry | None:
-        if waiting is None:
-            return None
+    def _next_waiting_entry(self, waiting: WaitingMessages) -> QueueEntry | None:
         entry = waiting.entries.first_from(self._line_id, self._index)
         while entry is not None and self._arrived_after_start(entry):
             entry = waiting.entries.first_from(entry.queue_id - 1, 0)

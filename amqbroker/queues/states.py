@@ -25,18 +25,15 @@ from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.state_names import (
     BLOCKED,
     DEAD_LETTERING,
-    DELAYED,
     READY,
     SCHEDULED,
     STATES,
     UNACKNOWLEDGED,
 )
-from amqbroker.queues.waiting_messages import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.unacked import Holder
 
 # Larger than any count or index.
 ALL: Final = (1 << 62) - 1
@@ -48,12 +45,12 @@ def count_in(queue: Queue, state: str) -> int:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
         return int(queue.unacked_messages())
-    if state == SCHEDULED:
-        return int(queue.scheduled_count())
-    if state != DEAD_LETTERING:
-        waiting = _waiting_messages(queue, state)
-        return 0 if waiting is None else int(waiting.entries.count)
-    return _dead_lettering_count(queue)
+    if state == DEAD_LETTERING:
+        return _dead_lettering_count(queue)
+    count: i64 = 0
+    for waiting in queue.waiting_lists():
+        count += waiting.count() if waiting.state == state else 0
+    return int(count)
 
 
 def _dead_lettering_count(queue: Queue) -> int:
@@ -66,46 +63,18 @@ def _dead_lettering_count(queue: Queue) -> int:
 
 def has_only_ready_messages(queue: Queue) -> bool:
     """Return whether all of the queue's messages, if it has any, are in the ready lists."""
-    return (
-        queue.unacked_count == 0
-        and queue.retrying_count() == 0
-        and queue.scheduled_count() == 0
-        and not queue.has_ready_aside()
-        and (queue.groups is None or queue.groups.entries.count == 0)
-        and _dead_lettering_count(queue) == 0
-    )
+    for waiting in queue.waiting_lists():
+        if waiting.count() > 0:
+            return False
+    return queue.unacked_count == 0 and _dead_lettering_count(queue) == 0
 
 
 def held_count(queue: Queue) -> int:
     """Count the messages in all states."""
-    return int(queue.waiting_count() + queue.unacked_messages()) + _dead_lettering_count(queue)
-
-
-def is_empty(queue: Queue, own_deliveries: Holder | None = None) -> bool:
-    """Return whether a deletion would destroy no message, as `if-empty` requires.
-
-    Unacknowledged messages count, because their consumer may still fail. Those in `own_deliveries`
-    do not, because the channel that holds them has asked for the deletion.
-    """
-    queue.catch_up()
-    if queue.waiting_count() > 0 or has_waiting_dead_letters(queue):
-        return False
-    unacked = int(queue.unacked_messages())
-    for holder in queue.context.holders.external:
-        if not holder.awaits_consumer():
-            unacked -= holder.count_in_flight(queue)
-    if unacked > 0 and own_deliveries is not None:
-        unacked -= len([each for each in own_deliveries.held_entries() if each.line.queue is queue])
-    return unacked <= 0
-
-
-def has_waiting_dead_letters(queue: Queue) -> bool:
-    """Return whether deleting the queue could lose dead letters that it is meant to keep."""
-    rules = queue.rules
-    # Dead letters outlive the policy that named their exchange.
-    may_wait = rules.keeps_dead_letters or rules.dead_letter_exchange is None
-    may_wait = may_wait or queue.blocked_dead_letters() > 0
-    return may_wait and count_in(queue, DEAD_LETTERING) > 0
+    count = queue.unacked_messages() + queue.usage().messages
+    for line in queue.lines():
+        count += line.ready.count
+    return int(count)
 
 
 def bytes_in(queue: Queue, state: str) -> int:
@@ -121,10 +90,8 @@ def bytes_in(queue: Queue, state: str) -> int:
         for line in queue.lines():
             size += line.dead_letter_bytes
     else:
-        waiting = _waiting_messages(queue, state)
-        size = 0 if waiting is None else waiting.body_bytes
-        if state == SCHEDULED and queue.schedule is not None:
-            size += queue.schedule.stub_bytes
+        for waiting in queue.waiting_lists():
+            size += waiting.total_bytes() if waiting.state == state else 0
     return int(size)
 
 
@@ -154,7 +121,7 @@ def oldest_arrival(queue: Queue, state: str) -> float:
 
 def waiting_since(line: Line, index: i64, state: str) -> float:
     """Return when a message arrived, or when it became due if it then began to wait."""
-    schedule = line.queue.schedule
+    schedule = line.queue.waiting_in(SCHEDULED)
     if schedule is None or state not in (READY, BLOCKED):
         return line.arrivals.arrived_by(index)
     return schedule.waiting_since(line, index)
@@ -182,25 +149,13 @@ def _oldest_index(line: Line, state: str) -> i64:
     if state == UNACKNOWLEDGED:
         return line.oldest_unacked_index if line.queue.unacked_messages() > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
-    lists = entry_lists(line.queue, state)
-    if state == SCHEDULED and line.queue.schedule is not None:
-        lists.append(line.queue.schedule.stubs)
-    for entries in lists:
+    waiting = [each for each in line.queue.waiting_lists() if each.state == state]
+    lists = [entries for each in waiting for entries in each.sorted_lists()]
+    for entries in entry_lists(line.queue, state) if state == DEAD_LETTERING else lists:
         entry = entries.first_from(line.id, 0)
         if entry is not None and entry.line is line:
             oldest = min(oldest, entry.index)
     return oldest
-
-
-def _waiting_messages(queue: Queue, state: str) -> WaitingMessages | None:
-    if state == READY:
-        return queue.skipped
-    if state == BLOCKED:
-        return queue.groups
-    if state == SCHEDULED:
-        return queue.schedule
-    assert state == DELAYED, state
-    return queue.retries
 
 
 def entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
@@ -209,27 +164,4 @@ def entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
     """
     if state == DEAD_LETTERING:
         return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
-    waiting = _waiting_messages(queue, state)
-    lists = [] if waiting is None else [waiting.entries]
-    if state == READY and queue.schedule is not None:
-        lists.append(queue.schedule.due_tasks.entries)
-    return lists
-
-
-def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
-    """Return the key and the blocked-message count of up to `count_max` groups, highest count
-    first.
-    """
-    return [] if queue.groups is None else queue.groups.largest_groups(count_max)
-
-
-def retry_now(queue: Queue) -> int:
-    """End all retry delays, and return the number of messages affected. One batch of messages
-    becomes ready immediately, and any others follow in the next few turns.
-    """
-    count = int(queue.retrying_count())
-    retries = queue.retries
-    if retries is not None:
-        retries.make_all_due()
-        retries.requeue_now()
-    return count
+    return [each.entries for each in queue.waiting_lists() if each.state == state]

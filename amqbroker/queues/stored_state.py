@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.runtime.scheduler import Budget, Job, JobQueue
 from amqbroker.store.journal.local_records import sync_settlements
 
@@ -69,7 +68,7 @@ def sync_state(queue: Queue) -> i64:
 
 def owns_state(queue: Queue) -> bool:
     """Return whether the queue is durable, and this node serves it."""
-    return queue.line.log is not None and queue.role != REMOTE_LEADER
+    return queue.line.log is not None and queue.is_served()
 
 
 class StateWriter:

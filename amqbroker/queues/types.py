@@ -19,6 +19,7 @@ from mypy_extensions import mypyc_attr
 from amqbroker import queue_options
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import ARGUMENTS, POLICY_KEYS
+from amqbroker.queues.state_names import SCHEDULED
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
@@ -156,7 +157,9 @@ class QueueType:
         for line in queue.lines():
             count += int(line.ready.on_disk_count)
         # The ready lists may also have scheduled messages.
-        return count if queue.schedule is None else min(count, int(queue.ready_count()))
+        return (
+            count if queue.waiting_in(SCHEDULED) is None else min(count, int(queue.ready_count()))
+        )
 
     def message_memory(self, queue: Queue) -> int:
         """Return the memory used by the ready messages, in bytes."""

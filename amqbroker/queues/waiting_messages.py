@@ -15,14 +15,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from amqbroker.queues.packed_entries import PackedEntries
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.queues.unacked import Holder
 
 if TYPE_CHECKING:
+    from amqbroker.message import Message
     from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.feature import Usage
+    from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
 # The memory used by a waiting message whose body is paged out.
@@ -40,11 +45,105 @@ UNLIMITED: Final = 1 << 60
 
 
 class WaitingMessages(Holder):
-    """The messages of one queue that are waiting for the same reason, and their total body size."""
+    """The messages of one queue that wait for the same reason, and their total body size.
 
-    def __init__(self) -> None:
+    While it is attached to `queue.serving`, its messages are counted, searched, moved and purged as
+    being in `state`, and it is told about the queue's other messages. The queue visits its lists by
+    `rank`, lowest first.
+    """
+
+    def __init__(self, state: str, rank: int = 9) -> None:
+        self.state = state
+        self.rank = rank
         self.entries = SortedEntries()
         self.body_bytes: i64 = 0
+
+    # Figures.
+
+    def count(self) -> i64:
+        """Return the number of messages that are in `state` because of this list."""
+        return self.entries.count
+
+    def total_bytes(self) -> i64:
+        """Return the total body size of those messages."""
+        return self.body_bytes
+
+    def sorted_lists(self) -> list[SortedEntries]:
+        """Return the lists that have an entry for each of those messages."""
+        return [self.entries]
+
+    def ready_count(self) -> i64:
+        """Return what this list adds to `Queue.ready_count`."""
+        return self.entries.count if self.state in (READY, BLOCKED) else 0
+
+    def ready_bytes(self) -> i64:
+        """Return what this list adds to `Queue.ready_bytes`."""
+        return self.body_bytes if self.state in (READY, BLOCKED) else 0
+
+    def add_usage(self, usage: Usage) -> None:
+        """Add the messages that have left the ready lists for this one."""
+        usage.messages += self.entries.count
+        usage.body_bytes += self.body_bytes
+
+    def waiting_since(self, line: Line, index: i64) -> float:
+        """Return the monotonic time since which a ready message has waited for a consumer."""
+        return line.arrivals.arrived_by(index)
+
+    # The queue's messages. A subclass overrides the notifications that it needs.
+
+    def delivering(self, entry: QueueEntry) -> None:
+        """Note that the first ready message is about to be sent to a client."""
+
+    def taken(self, entry: QueueEntry) -> None:
+        """Note that a message has become unacknowledged, or is being discarded."""
+
+    def returning(self, entries: list[QueueEntry]) -> None:
+        """Note that messages are about to return to their ready list."""
+
+    def set_aside(self, entry: QueueEntry) -> None:
+        """Note that a message is settled, or waits for so long that others may overtake it."""
+
+    def paged_out(self, entry: QueueEntry) -> None:
+        """Note that a message outside the ready lists has left the memory."""
+
+    def paged_in(self, loaded: list[QueueEntry | None], passed: dict[int, Message]) -> None:
+        """Note that a read has `loaded` ready messages, and `passed` others, by index."""
+
+    def mark_redelivered(self, line: Line, first: i64, last: i64) -> None:
+        """Note that the messages with these indexes are possible duplicates."""
+
+    def pass_ended(self, is_empty: bool) -> None:
+        """Note the end of a delivery pass. `is_empty` means that nothing is ready or scheduled."""
+
+    # Expiry. A list that has a timer of its own needs neither method.
+
+    def next_expiring(self) -> QueueEntry | None:
+        """Return the message whose deadline the queue must check next."""
+        return None
+
+    def take_expired(self, entry: QueueEntry) -> None:
+        """Remove the result of `next_expiring`."""
+        self.remove_entry(entry)
+
+    # Stored times (due_times.py).
+
+    def timed_between(self, line_id: i64, first: i64, end: i64) -> list[QueueEntry]:
+        """Return the entries from index `first` to below `end` whose due times must be stored."""
+        return []
+
+    def write_rows(self, entries: list[QueueEntry], out: BytesWriter) -> bool:
+        """Encode the due times of those entries. Return whether they are worth a sync."""
+        return False
+
+    # The entries.
+
+    def shed(self) -> list[QueueEntry]:
+        """Free the entries that a mirror does not need, because this node stops serving the queue.
+        Return any others that the following `take_all` will miss.
+        """
+        if isinstance(self.entries, PackedEntries):
+            self.entries.abandon_packed()
+        return []
 
     def add_entry(self, entry: QueueEntry) -> None:
         """Add an entry and mark it as outstanding."""
@@ -68,13 +167,6 @@ class WaitingMessages(Holder):
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all entries."""
         return _unmarked(self.detach_entries())
-
-    def abandon_packed(self) -> None:
-        """Spare the `take_all` that must follow the packed entries, which a mirror does not
-        need.
-        """
-        if isinstance(self.entries, PackedEntries):
-            self.entries.abandon_packed()
 
     def remove_all_entries(self) -> list[QueueEntry]:
         """Empty the list without any effect on the queue, and return its entries."""

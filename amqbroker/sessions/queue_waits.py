@@ -21,7 +21,6 @@ from pamqp.base import Frame
 from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.limits.length_limits import has_excess_on_disk
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire.commands import Method
 
@@ -105,13 +104,13 @@ class DeferredCommand(WaitingGet):
 
     def _awaits_drops(self) -> bool:
         queue = self._queue
-        if queue.role == REMOTE_LEADER or queue.deleted or not has_excess_on_disk(queue):
+        if not queue.is_served() or queue.deleted or not has_excess_on_disk(queue):
             return False
         if queue.context.now > self._awaits_drops_until or not queue.catch_up():
             return False
         backlog = queue.first_line().backlog
         is_readable = backlog is not None and not backlog.is_tampered()
-        return is_readable and queue.ensure_pruner().needs_head_read
+        return is_readable and queue.served().needs_head_read
 
     def complete(self) -> None:
         """Execute the command, unless the queue is reading messages in order to drop them."""

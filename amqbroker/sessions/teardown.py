@@ -122,7 +122,7 @@ class RequeueJob(Job):
 
     def _hold_back_queues(self) -> None:
         for queue in self._source_queues():
-            if not queue.type.has_independent_consumers:
+            if queue.is_served() and not queue.type.has_independent_consumers:
                 queue.consumers.awaited_requeues += 1
                 self._waiting.append((queue, queue.consumers))
 

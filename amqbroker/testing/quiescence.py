@@ -14,7 +14,6 @@ from typing import Final
 
 from amqbroker.cluster.components import ClusterComponents
 from amqbroker.core.broker import Broker
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.flow.read_ahead import has_deferred_publishes
 from amqbroker.sessions.registry import registry_of
@@ -68,7 +67,7 @@ def _is_waiting_for_other_nodes(broker: Broker, components: ClusterComponents) -
     if components.forwarding.acked_up_to() >= 0:
         return True
     return any(
-        queue.role == REMOTE_LEADER
+        not queue.is_served()
         and (queue.leader == components.node_id or not components.is_up(queue.leader))
         and components.can_have_leader(queue)
         for queue in broker.all_queues()

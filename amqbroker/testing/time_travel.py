@@ -26,7 +26,8 @@ async def pass_time(thread: BrokerThread, seconds: float) -> None:
     runner = thread.runner
     while True:
         targets = [each.target for each in runner.node.broker.timers.pending()]
-        idle = [each for each in targets if isinstance(each, IdleTimeout) and not each.is_in_use()]
+        timeouts = [each for each in targets if isinstance(each, IdleTimeout)]
+        idle = [each for each in timeouts if each.is_running() and not each.is_in_use()]
         step_s = min([seconds, *(max(each.deadline() - runner.now, STEP_MIN_S) for each in idle)])
         thread.environment.clock_offset_s += step_s
         runner.node.check_clock(runner.now, suspended_s=step_s)
@@ -35,7 +36,7 @@ async def pass_time(thread: BrokerThread, seconds: float) -> None:
                 target.advance_clock(step_s)
         await _finish_due_work(runner)
         for each in idle:
-            if step_s > 0 and each.queue.idle_timeout is each:
+            if step_s > 0 and each.is_running():
                 each.advance_clock(step_s)
         await _finish_due_work(runner)
         seconds -= step_s

@@ -20,11 +20,12 @@ from amqbroker.queues.dead_letters.headers import (
     has_dead_letter_marker,
     history_of,
 )
+from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.feature import FROM_LINK, REFUSED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.admission import FROM_LINK, NEVER, REFUSED, fits, verdict
+from amqbroker.queues.limits.admission import NEVER, fits, verdict
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, Upload
 from amqbroker.sessions.publish.publishing import check_expiration
 from amqbroker.transfer.packed_messages import (
@@ -150,7 +151,7 @@ class Import(Publisher):
         broker, queue = self._broker, self._queue
         if queue.deleted:
             self.error = f"queue '{queue.name}' was deleted"
-        elif queue.role == REMOTE_LEADER:
+        elif not queue.is_served():
             self.error = f"queue '{queue.name}' has moved to another node"
         elif broker.alarm_reason and not (
             self._has_credit and broker.alarms.is_low_only_on_memory()
@@ -232,7 +233,7 @@ class Import(Publisher):
 
     def _publish(self, message: Message) -> None:
         queue, cluster = self._queue, self._broker.cluster
-        if queue.deduplication is not None and queue.deduplication.refuses_move(message):
+        if (cache := deduplication_of(queue)) is not None and cache.refuses_move(message):
             self.duplicates.append(self.count)
             self.count += 1
             return
@@ -243,7 +244,7 @@ class Import(Publisher):
         if properties.flags_of(message.header) & properties.EXPIRATION != 0:
             queue.enable_expiry_checks()
         arrived_count = queue.traffic.published
-        if cluster is None or queue.role == SOLE_REPLICA:
+        if cluster is None or queue.is_sole_replica():
             position = queue.publish(message, 0, FROM_LINK)
         else:
             position = cluster.publish(queue, message, 0, self, self.count + 1)

@@ -31,7 +31,10 @@ from amqbroker.errors import syntax_error
 from amqbroker.message import LateTimestamp
 from amqbroker.wire.frames import CLASS_BASIC
 from amqbroker.wire.tables import (
+    LENGTH_PREFIXED,
     PEER_DEPTH,
+    SIZES,
+    VOID,
     begin_sized,
     checked_value_end,
     container_end,
@@ -105,6 +108,8 @@ DIRECT_REPLY_TO_LENGTH: Final = 21  # "amq.rabbitmq.reply-to"
 # Any expiration with this many digits is below the limit of ten years.
 PLAIN_EXPIRATION_DIGITS_MAX: Final = 11
 ZERO_DIGIT: Final = 0x30
+# The encoded size of an empty string, array or table: a type byte and a 32-bit length.
+_EMPTY_VALUE_BYTES: Final = 5
 
 
 @final
@@ -384,6 +389,19 @@ def find_header(header: bytes, name: str) -> i64:
             return position + 1 + length
         position = checked_value_end(header, position + 1 + length)
     return -1
+
+
+def find_value(header: bytes, name: str) -> i64:
+    """Return the offset of a header's value, or -1 if it is missing, null or empty."""
+    offset = find_header(header, name) if flags_of(header) & HEADERS != 0 else -1
+    if offset < 0 or i64(header[offset]) == VOID:
+        return -1
+    is_sized = i64(SIZES[header[offset]]) == LENGTH_PREFIXED
+    return (
+        -1
+        if is_sized and checked_value_end(header, offset) == offset + _EMPTY_VALUE_BYTES
+        else offset
+    )
 
 
 def select_headers(header: bytes, names: dict[bytes, int]) -> bytes:

@@ -4,7 +4,6 @@ import pytest
 from pamqp.commands import Basic, Channel, Queue
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.registry import registry_of
 from tests.support.cluster.absences import declare_dead
 from tests.support.cluster.access import channel, queue
@@ -132,8 +131,8 @@ def test_auto_ack_deliveries_in_transit_delay_only_their_own_queue(cluster):
     publisher.publish(b"in transit", key="q")
     leader = cluster.nodes["b"].node.broker
     assert not leader.cluster.handovers.resign_all()
-    roles = {name: leader.vhosts["/"].queues[name].role for name in ("q", "idle")}
-    assert roles["idle"] == REMOTE_LEADER != roles["q"]
+    served = {name: leader.vhosts["/"].queues[name].is_served() for name in ("q", "idle")}
+    assert served == {"q": True, "idle": False}
 
 
 def test_a_stopping_leader_resigns_once_its_auto_ack_deliveries_have_arrived(cluster):

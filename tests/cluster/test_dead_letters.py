@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -42,7 +43,7 @@ def with_two_dead_letters(cluster, overflow, stop):
 
 
 def letters(cluster, ch):
-    return ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()
+    return ch.get_bodies("dead"), blocked_dead_letters(queue(cluster, "a"))
 
 
 @pytest.mark.long
@@ -122,7 +123,7 @@ def test_an_at_most_once_dead_letter_is_stored_below_min_in_sync_and_never_retai
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
-    assert queue(cluster, "a", "hasty").blocked_dead_letters() == 0
+    assert blocked_dead_letters(queue(cluster, "a", "hasty")) == 0
     start_b_and_c(cluster)
     assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q", b"hasty"], [])
 

@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Exchange
 
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.queues.waiting.retries import retries_of
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.replicas import declared
 from tests.support.queues.delays import declare_later, delayed
@@ -123,7 +124,9 @@ def test_a_message_in_its_last_second_survives_a_failover(cluster):
     ch.expect_confirms(1)
     cluster.advance(5.2)
     (leader,) = [
-        name for name in "abc" if any(each.retries for each in broker(cluster, name).all_queues())
+        name
+        for name in "abc"
+        if any(retries_of(each) for each in broker(cluster, name).all_queues())
     ]
     cluster.nodes[leader].stop()
     cluster.advance(4.0)

@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import LEADER, OFFSETS_PER_RESERVATION
+from amqbroker.queues.replication.placement import OFFSETS_PER_RESERVATION
 from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.format.features import STREAMS
@@ -241,7 +241,7 @@ def test_a_new_leader_replicates_an_unused_name_before_consume_ok(cluster, was_u
     cluster.late = set()
     cluster.until(lambda: queue(cluster, "a", "s").leader == "a")
     cluster.slow_disks = {"c"}
-    cluster.until(lambda: queue(cluster, "a", "s").role == LEADER)
+    cluster.until(lambda: queue(cluster, "a", "s").is_replicated_leader())
     ch.send(Basic.Consume(queue="s", arguments=BILLING))
     assert len(items(ch)) == was_used
     cluster.slow_disks = set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue
 
+from amqbroker.queues.limits.idle_timeout import start_idle_timeout
 from amqbroker.store.journal.journal import Journal
 from tests.support.factories import make_broker
 from tests.support.messages import PERSISTENT
@@ -216,7 +217,7 @@ def test_a_deleted_queue_starts_no_expiry_that_would_delete_its_successor(node, 
     vhost = node.broker.vhosts["/"]
     deleted = vhost.queues["q"]
     ch.delete_queue("q")
-    node.broker.start_expiry(vhost, deleted)
+    start_idle_timeout(deleted)
     ch.declare_queue("q")
     node.advance(2)
     assert ch.queue_exists("q")

@@ -8,6 +8,7 @@ from amqbroker.core import route_cache
 from amqbroker.core.vhost import CLASS_ROUTES_ADMITTED_MAX, VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.addresses import encode_address
@@ -27,7 +28,7 @@ def make_vhost():
     """Return a virtual host whose queue `c` is reached through amq.direct with the key `x`."""
     vhost = VirtualHost("/", None)
     for number, name in enumerate("abc", 1):
-        vhost.add_queue(Queue(QueueContext(), number, name, False, False, 0, {}))
+        vhost.add_queue(Queue(QueueContext(FEATURES), number, name, False, False, 0, {}))
     vhost.bind(vhost.exchange("amq.direct"), Binding(Destination(QUEUE, "c"), "x", {}))
     return vhost
 

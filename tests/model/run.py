@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pamqp.commands import Queue
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
-from amqbroker.queues.waiting.retries import delay_again
+from amqbroker.queues.waiting.retries import delay_again, retries_of
 from tests.model.broker import Broker
 from tests.model.channel import Channel
 from tests.model.driver import Driver
@@ -123,10 +123,10 @@ class Run(Driver):
             if not any(message.jitter for message in queue.having(DELAYED)):
                 continue
             real = self.node.memory_node.queue(queue.name)
-            entries = real.retries.held_entries()
+            entries = retries_of(real).held_entries()
             for message, entry in zip(queue.having(DELAYED), entries, strict=True):
                 if message.jitter:
-                    delay = round((real.retries.due_at(entry) - self.node.now) * 1000)
+                    delay = round((retries_of(real).due_at(entry) - self.node.now) * 1000)
                     # A delay ends early if the message expires first.
                     earliest = min(message.due_at - message.jitter, message.expires_at - SLACK_MS)
                     is_within = earliest <= self.model.now + delay <= message.due_at
@@ -134,7 +134,7 @@ class Run(Driver):
                     tick = delay - delay % TICK_MS
                     longest = max(message.due_at - self.model.now, tick + SLACK_MS)
                     delay = min(tick + TICK_MS // 2, longest)
-                    real.retries.take_by_index(entry.queue_id, entry.index)
+                    retries_of(real).take_by_index(entry.queue_id, entry.index)
                     delay_again(real, entry, self.node.now + delay / 1000)
                     message.due_at, message.jitter = self.model.now + delay, 0
 

@@ -8,6 +8,7 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.clock import WallClock
+from amqbroker.queues.deduplication.cache import deduplication_of
 from tests.support.cases import long_after
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.peer import Peer
@@ -206,7 +207,7 @@ def test_a_deduplication_id_stored_while_the_clock_was_ahead_still_expires(node,
     node.advance(95)
     send(node, b"duplicate", headers={"x-deduplication-header": "a"})
     node.advance(10)
-    assert node.queue("q").deduplication.count() == 0
+    assert deduplication_of(node.queue("q")).count() == 0
     for body in (b"second", b"duplicate"):
         send(node, body, headers={"x-deduplication-header": "a"})
     assert node.channel().get_bodies("q") == [b"first", b"second"]

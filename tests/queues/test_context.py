@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from pamqp.commands import Basic
 
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
 def test_a_new_turn_has_empty_work_lists() -> None:
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     assert (
         context.scheduled_queues,
         context.dead_letters.batches,

@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.queues.stored_state import state_names
+from amqbroker.queues.waiting.retries import retries_of
 from tests.queues.waiting.groups import GROUPS, bodies, publish
 from tests.queues.waiting.retries import RETRIES, consumer, fail_all, policy
 from tests.support.cluster.access import broker, channel, queue
@@ -35,7 +36,7 @@ def test_a_crash_does_not_bring_back_a_delay_that_was_ended(node, ch):
     ch.declare_queue("q", durable=True, arguments=RETRIES)
     fail_all(ch, node.channel(), b"a0")
     node.restart(clean=True)
-    node.queue("q").retries.make_all_due()
+    retries_of(node.queue("q")).make_all_due()
     node.advance(1.0)
     node.restart(clean=False)
     assert list(bodies(consumer(node))) == [b"a0"]

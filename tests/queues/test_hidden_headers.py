@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
-from tests.queues.link_ids import declare, send, take
+from tests.queues.deduplication.link_ids import declare, send, take
 from tests.support.queues.paging import PagingNode
 
 

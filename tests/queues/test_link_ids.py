@@ -7,8 +7,9 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import clear_policy, set_policy
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.link_ids import ENTRY_PREFIX, ID_BYTES
-from tests.queues.link_ids import declare, send, take
+from tests.queues.deduplication.link_ids import declare, send, take
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import kill_leader
@@ -30,7 +31,7 @@ def test_a_repeated_message_is_confirmed_and_dropped(ch, node):
         send(ch, "q", *take(node.channel(), "source", 2))
     ch.expect_confirms(4)
     assert ch.get_bodies("q") == [b"same", b"same"]
-    assert node.queue("source").deduplication.count() == 0
+    assert deduplication_of(node.queue("source")).count() == 0
 
 
 def test_source_and_destination_keep_their_link_ids_through_a_crash(ch, node):

@@ -12,6 +12,8 @@ from pamqp.commands import Basic
 from amqbroker.management.session import Session
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, STATES
 from amqbroker.queues.states import bytes_in, count_in
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.skipped import SkippedMessages
 from tests.queues.waiting.groups import GROUPS, bodies, declare, publish
 from tests.support.cases import long_after
 from tests.support.end_checks import check_accounts
@@ -254,7 +256,7 @@ def test_random_operations_keep_every_message_once_and_each_group_in_order(seed)
     node.advance(1.0)
     check_accounts(node.broker)
     assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
-    assert (queue.groups._groups_by_key, queue.context.blocked_quota.count) == ({}, 0)
+    assert (queue.find(MessageGroups)._groups_by_key, queue.context.blocked_quota.count) == ({}, 0)
 
 
 def test_a_finished_move_clears_its_list_of_skipped_messages():
@@ -265,7 +267,7 @@ def test_a_finished_move_clears_its_list_of_skipped_messages():
     publish(ch, b"a1", b"b1")
     finish(node, begin(node, "q", "other", headers={"customer": "b"}))
     queue = node.queue("q")
-    assert (queue.skipped, queue.line.ready.count) == (None, 1)
+    assert (queue.find(SkippedMessages), queue.line.ready.count) == (None, 1)
 
 
 def test_skipped_messages_rejoin_the_ready_list_when_the_move_ends(node, ch):

@@ -9,7 +9,7 @@ from amqbroker.message import IN_SEGMENT, VOLATILE, WRITTEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.packed_entries import PAGE_INDEXES, PackedEntries
 from amqbroker.queues.sorted_entries import SortedEntries
-from amqbroker.queues.states import blocked_groups
+from amqbroker.queues.waiting.groups import MessageGroups, blocked_groups
 from tests.queues.waiting.groups import GROUPS, bodies, declare, publish
 from tests.queues.waiting.retries import consumer
 from tests.support.budgets import SHARE
@@ -75,7 +75,7 @@ def block(node, ch, count, **arguments):
     publish(ch, *sent)
     press(node)
     node.broker.memory.bytes_max = 1 << 24
-    assert node.queue("q").groups.entries.packed_count == count - 1
+    assert node.queue("q").find(MessageGroups).entries.packed_count == count - 1
     assert blocked_groups(node.queue("q"), 1) == [("a", count - 1)]
     return worker, sent
 
@@ -121,7 +121,7 @@ def test_packed_messages_survive_a_handover():
     publish(worker, *sent)
     worker.consume("q")
     cluster.advance(1.0)
-    assert queue(cluster, "b").groups.entries.packed_count > 0
+    assert queue(cluster, "b").find(MessageGroups).entries.packed_count > 0
     cluster.drain("b")
     cluster.advance(1.0)
     memory = broker(cluster, "b").memory

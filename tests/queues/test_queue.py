@@ -7,9 +7,12 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
+from amqbroker.queues.dead_letters.backlog import ensure_dead_letters
+from amqbroker.queues.delivery import DELIVERIES_PER_TURN, deliver
 from amqbroker.queues.discard import REJECTED
-from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
+from amqbroker.queues.queue import last_served
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.statistics import reasons
 from tests.support.factories import make_entry, make_message, make_queue
@@ -19,23 +22,23 @@ from tests.support.peer import Channel
 
 
 def test_a_queue_is_scheduled_once_per_turn_however_often_it_is_woken() -> None:
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     queue = make_queue(context=context)
     for _ in range(3):
         queue.enqueue(make_message())
     queue.wake()
     assert context.scheduled_queues == [queue]
     context.scheduled_queues = []
-    assert not queue.deliver()
+    assert not deliver(queue)
     queue.enqueue(make_message())
     assert context.scheduled_queues == [queue]
 
 
 def test_the_dead_letter_backlog_is_bounded_by_count_and_size() -> None:
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     queue = make_queue(context=context)
     entry = make_entry(queue, 0)
-    backlog = queue.ensure_dead_letters()
+    backlog = ensure_dead_letters(queue)
     for context.dead_letters.unrouted_max, context.dead_letters.unrouted_bytes_max in (
         (1, 1 << 30),
         (9, entry.message.cost),
@@ -109,7 +112,7 @@ def test_deliveries_per_turn_are_bounded(node: MemoryNode, ch: Channel) -> None:
 
 def test_an_empty_queue_reports_no_remaining_delivery_work() -> None:
     queue = make_queue()
-    assert not queue.deliver()
+    assert not deliver(queue)
     assert queue.last_served_sequence == 0
 
 
@@ -170,7 +173,7 @@ def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
 
 
 def test_the_least_recently_served_queue_is_served_first() -> None:
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     queues = [
         make_queue(name, queue_id=number, context=context) for number, name in enumerate("abc")
     ]

@@ -15,6 +15,10 @@ from amqbroker.queues.state_names import (
     STATES,
     UNACKNOWLEDGED,
 )
+from amqbroker.queues.waiting import retries
+from amqbroker.queues.waiting.groups import blocked_groups
+from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.monitoring.sampling import SamplingPass
 from tests.queues.waiting.groups import declare, publish
 from tests.queues.waiting.retries import policy
@@ -101,7 +105,7 @@ class Scene:
         return count
 
     def retry_now(self):
-        return states.retry_now(self.queue)
+        return retries.retry_now(self.queue)
 
     def no_backoff(self):
         policy(self.node, delayed_retry_type="disabled")
@@ -199,8 +203,8 @@ def test_a_restart_keeps_a_message_and_marks_it_if_it_was_delivered(state, make_
     Scene(node, state)
     node.restart(clean=True)
     if state == SCHEDULED:
-        assert node.queue("q").schedule.release(node.queue("q").line, 0)
-    if (retries := node.queue("q").retries) is not None:
+        assert node.queue("q").find(Schedule).release(node.queue("q").line, 0)
+    if (retries := retries_of(node.queue("q"))) is not None:
         retries.make_all_due()
         node.advance(0.1)
     ch = node.channel()
@@ -217,5 +221,5 @@ def test_blocked_groups_are_listed_with_their_keys(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1", b"b2", b"b3", b"c1")
     ch.consume("q")
-    assert states.blocked_groups(node.queue("q"), 5) == [("b", 2), ("a", 1)]
-    assert states.blocked_groups(node.queue("q"), 1) == [("b", 2)]
+    assert blocked_groups(node.queue("q"), 5) == [("b", 2), ("a", 1)]
+    assert blocked_groups(node.queue("q"), 1) == [("b", 2)]

@@ -2,6 +2,7 @@
 
 from pamqp.commands import Basic
 
+from amqbroker.queues.delivery import deliver
 from amqbroker.queues.state_names import BLOCKED, DELAYED
 from amqbroker.queues.states import count_in
 from amqbroker.queues.waiting_messages import (
@@ -107,6 +108,6 @@ def test_a_queue_stopped_by_the_quota_is_woken_only_once():
     assert not quota.allows(queue, 0)
     quota.limit_to(1 << 20)
     assert queue.context.scheduled_queues == [queue]
-    queue.context.scheduled_queues.pop().deliver()
+    deliver(queue.context.scheduled_queues.pop())
     quota.limit_to(1 << 21)
     assert queue.context.scheduled_queues == []

@@ -15,17 +15,18 @@ from amqbroker.cluster.replication import leader, mirror, planner, publish_numbe
 from amqbroker.cluster.replication.bypass import Bypass
 from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
-from amqbroker.core import serving
 from amqbroker.core.dead_letters import router
 from amqbroker.node import Node
+from amqbroker.queues import events
 from amqbroker.queues.deduplication import cache as deduplication
-from amqbroker.queues.limits import length_limits
+from amqbroker.queues.limits import idle_timeout, length_limits
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rates import delivery_rate
+from amqbroker.queues.rates import delivery_rate, queue_rate
 from amqbroker.queues.replication import replica
-from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, Placement
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.waiting import groups
+from amqbroker.queues.waiting import lifecycle as waiting_lifecycle
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.publish import fan_out
 from amqbroker.sessions.transactions import tx_methods
@@ -103,7 +104,6 @@ def _leader_twice(patch):
         if placement is None or placement.leader != self._nodes.own_id:
             restored(self, queue)
             return
-        queue.role = LEADER
         for line in queue.lines():
             replica.attach(line, None).start_replicating([])
         self._queue_leaders.lead(queue, placement)
@@ -349,14 +349,20 @@ def _forget_settings(patch):
 
 def _expire_anywhere(patch):
     """A node expires an idle queue although it is not the queue's leader."""
-    on_timer = IdleTimeout.on_timer
+    cancel_serving = Queue.cancel_serving
 
-    def expire(self, kind, now):
-        role, self.queue.role = self.queue.role, LEADER
-        on_timer(self, kind, now)
-        self.queue.role = role
+    def keep_timeout(self):
+        idle_timeout.start_idle_timeout(self)
+        cancel_serving(self)
 
-    patch(IdleTimeout, "on_timer", expire)
+    def leave_running(self, queue, event):
+        if not isinstance(event, events.Ended):
+            handle(self, queue, event)
+
+    handle = idle_timeout.IdleExpiry.handle
+    patch(Queue, "cancel_serving", keep_timeout)
+    patch(idle_timeout.IdleExpiry, "handle", leave_running)
+    patch(IdleTimeout, "is_running", lambda self: not self.queue.deleted)
 
 
 def _hand_over_early(patch):
@@ -388,7 +394,7 @@ def _lead_without_ids(patch):
     note = deduplication.DeduplicationCache.record
 
     def note_own(self, *arguments):
-        if self._queue.role != REMOTE_LEADER:
+        if self._queue.is_served():
             note(self, *arguments)
 
     patch(deduplication.DeduplicationCache, "record", note_own)
@@ -413,12 +419,13 @@ def _forget_token_timer(patch):
 
 def _forget_due_times(patch):
     """A new leader ignores the stored due times."""
-    patch(serving, "restore_due_times", lambda queue, is_paced: None)
+    patch(waiting_lifecycle, "restore_due_times", lambda queue, is_paced: None)
 
 
 def _forget_tokens(patch):
     """A new leader ignores the stored buckets."""
-    patch(serving, "restore_tokens", lambda queue: None)
+    for module in (queue_rate, waiting_lifecycle):
+        patch(module, "restore_tokens", lambda queue, name, limit: None)
 
 
 def _two_of_a_key(patch):

@@ -7,7 +7,6 @@ from collections import Counter, defaultdict
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.transactions.buffer import ACK
 from amqbroker.transfer.leases import Leases
 from tests.sim import messages
@@ -204,7 +203,7 @@ class LeasedJobs(Jobs):
         for node, leases in self.registries.items():
             vhost = node.node.broker.vhosts["/"]
             queue, chance = vhost.queues[JOBS], self.random.random()
-            if queue.role == REMOTE_LEADER:
+            if not queue.is_served():
                 continue
             if chance < 0.05:
                 lease = leases.open(str(self.cluster.steps), vhost, queue, 2, lambda: None)

@@ -9,6 +9,7 @@ from itertools import accumulate
 from librt.strings import read_i64_be
 from pamqp.commands import Basic, Confirm
 
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.deduplication.records import DIGEST_OFFSET, split_records
 from tests.sim.parts import drain_bodies
 from tests.sim.transactions import Caller, Part
@@ -87,7 +88,7 @@ class Republishing(Part):
         """All replicas must forget each id at the same time, and evict the oldest first."""
         tables = []
         for node in self.cluster.up():
-            cache = queue(self.cluster, node.name, "once").deduplication
+            cache = deduplication_of(queue(self.cluster, node.name, "once"))
             records = [each for chunk in cache.records() for each in split_records(chunk)]
             table = {r[DIGEST_OFFSET:]: read_i64_be(r, 0) for r in records if cache._is_current(r)}
             for latest, own in zip(accumulate(table.values(), max), table.values(), strict=True):

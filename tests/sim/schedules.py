@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.sim.parts import Part
 from tests.sim.transactions import Caller
 from tests.support.peer import Message
@@ -116,7 +115,7 @@ class Schedules(Part):
         self.cluster.advance(SOON_S + 1.0)
         distant = {body for body, at in self.due_at.items() if at > self.cluster.now}
         queues = [node.node.broker.vhosts["/"].queues[self.name] for node in self.cluster.up()]
-        counts = [queue.scheduled_count() for queue in queues if queue.role != REMOTE_LEADER]
+        counts = [queue.scheduled_count() for queue in queues if queue.is_served()]
         assert counts == [len(distant)], f"{counts} are scheduled, not {len(distant)}"
         if self.has_tasks:
             self.check_limits(channel)

@@ -3,7 +3,10 @@
 from collections import Counter
 
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
-from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.limits.length_limits import limited_count
+from amqbroker.queues.state_names import STATES
+from amqbroker.queues.states import count_in, held_count
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.sessions.registry import registry_of
 
@@ -25,7 +28,7 @@ def audit_after_turn(broker):
 
 def audit(broker):
     """Assert that each message has one owner, and that the counters agree with the owners."""
-    queues = [q for q in broker.all_queues() if q.role != REMOTE_LEADER and q.stream is None]
+    queues = [q for q in broker.all_queues() if q.is_served() and q.stream is None]
     owners, unacked = {}, Counter()
     for queue in queues:
         for line in queue.lines():
@@ -45,11 +48,23 @@ def audit(broker):
                 unacked[entry.line.queue] += not isinstance(holder, WaitingMessages)
     for queue in queues:
         assert queue.unacked_count == unacked[queue], "unacknowledged count"
-        assert min(queue.ready_count(), queue.limited_count()) >= 0, "negative length"
-        if queue.schedule is not None:
-            _check_stubs(queue.schedule.stubs, owners, "a stub")
-            _check_stubs(queue.schedule.exemptions, owners, "an exemption")
+        assert min(queue.ready_count(), limited_count(queue)) >= 0, "negative length"
+        by_state = sum(count_in(queue, state) for state in STATES)
+        assert held_count(queue) == by_state, "the features report other messages than the states"
+        if (schedule := queue.find(Schedule)) is not None:
+            _check_stubs(schedule.stubs, owners, "a stub")
+            _check_stubs(schedule.exemptions, owners, "an exemption")
+    _check_unserved(broker)
     assert min(broker.memory.bytes, broker.memory.evicted_unacked_count) >= 0, "negative memory"
+
+
+def _check_unserved(broker):
+    """Assert that no queue is half served, and that the shared empty consumers are unused."""
+    for queue in broker.all_queues():
+        assert queue.is_served() == (queue.serving is not None), "a queue has only resigned"
+    none = broker.context.no_consumers
+    flags = none.had_consumer, none.is_paused, none.shares_prefetch, none.awaited_requeues
+    assert not any([none.all, none.waiting_gets, none.undecided, *flags]), "unserved consumers"
 
 
 def _check_stubs(stubs, owners, kind):

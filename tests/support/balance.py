@@ -1,6 +1,5 @@
 """Checks that the message ledgers balance. In-memory nodes run this after each turn."""
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
 
@@ -19,7 +18,7 @@ def check_balance(broker):
     """Assert that each queue served by this broker holds as many messages as its ledger says."""
     for queue in broker.all_queues():
         ledger = queue.ledger
-        if queue.role != REMOTE_LEADER:
+        if queue.is_served():
             assert held_count(queue) == expected_count(ledger), (
                 f"the ledger of {queue.name} on {broker.name} is out of balance: "
                 f"{ledger.at_start} at the start, {ledger.entered} entered, "
@@ -32,7 +31,7 @@ def check_continuity(broker):
     for queue in broker.all_queues():
         totals = queue.ledger.totals()
         gaps = [totals.get(name) for name in ("at_start", "interruptions", "found", "unaccounted")]
-        assert queue.role == REMOTE_LEADER or not any(gaps), f"the ledger of {queue.name}: {totals}"
+        assert not queue.is_served() or not any(gaps), f"the ledger of {queue.name}: {totals}"
 
 
 def check_balance_after_turn(broker):

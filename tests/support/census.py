@@ -8,7 +8,7 @@ from amqbroker.core.resources.memory_usage import measure_usage
 from amqbroker.management.findings.queue_problems import problems_of
 from amqbroker.management.listings.queues import QUEUES
 from amqbroker.management.listings.statistics import queue_totals
-from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.figures import FIGURES, figures_of, line_bytes
 from amqbroker.queues.statistics.name_index import properties_of
@@ -28,7 +28,7 @@ def check_census(broker):
     """Assert that the kept totals and sets equal those computed from every queue."""
     census = recount(broker)
     queues = [queue for queue in broker.all_queues() if not queue.is_delay_queue]
-    served = [queue for queue in queues if queue.role != REMOTE_LEADER]
+    served = [queue for queue in queues if queue.is_served()]
     for queue in served:
         if queue.share is not None:
             kept = dict(zip(FIGURES, queue.share.figures, strict=True))
@@ -38,7 +38,7 @@ def check_census(broker):
     everywhere = census.totals(list(broker.vhosts.values()), None)
     assert everywhere["queues"] == len(queues)
     assert everywhere["messages_ready"] == sum(queue.ready_count() for queue in queues)
-    assert set(census.remote_leaders()) == {q.leader for q in queues if q.role == REMOTE_LEADER}
+    assert set(census.remote_leaders()) == {q.leader for q in queues if not q.is_served()}
     assert set(census.non_empty) == {queue for queue in served if held_count(queue)}
     assert set(census.consumed) == {queue for queue in served if queue.consumers.all}
     assert set(census.queues_with_consumers()) == set(census.consumed)
@@ -48,7 +48,7 @@ def check_census(broker):
     assert set(census.with_several_lines) == {q for q in queues if len(q.lines()) > 1}
     assert set(census.active) <= set(served)
     assert set(census.streams) == {queue for queue in queues if queue.stream is not None}
-    assert set(census.deduplicating) == {q for q in queues if q.deduplication is not None}
+    assert set(census.deduplicating) == {q for q in queues if deduplication_of(q) is not None}
     size = sum(line_bytes(queue) * len(queue.lines()) for queue in broker.all_queues())
     assert measure_usage(broker, 0).queues == size
 

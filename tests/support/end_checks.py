@@ -8,6 +8,7 @@ from __future__ import annotations
 from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.dead_letters.loader import any_paged_out
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.replication.replica import sole_owner
 from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.sessions.registry import registry_of
@@ -36,7 +37,7 @@ def check_accounts(broker: Broker) -> None:
         if line.ready.on_disk_count == 0:
             assert line.ready.body_bytes == sum(len(entry.message.body) for entry in ready)
     for queue in broker.all_queues():
-        entries += [] if queue.deduplication is None else queue.deduplication.entries()
+        entries += [] if deduplication_of(queue) is None else deduplication_of(queue).entries()
     loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
     cost = sum({id(message): message.cost for message in loaded}.values())
     cost += sum(

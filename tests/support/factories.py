@@ -13,6 +13,7 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.management.session import administrator
 from amqbroker.message import Message
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
@@ -39,7 +40,9 @@ def make_queue(
     context: QueueContext | None = None,
 ) -> Queue:
     """Return a transient queue that belongs to no virtual host."""
-    return Queue(context or QueueContext(), queue_id, name, False, False, 0, arguments or {})
+    return Queue(
+        context or QueueContext(FEATURES), queue_id, name, False, False, 0, arguments or {}
+    )
 
 
 def make_entry(queue: Queue, index: int, *, tag: int = 0) -> QueueEntry:

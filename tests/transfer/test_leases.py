@@ -7,7 +7,6 @@ from pamqp.commands import Queue
 
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.errors import AmqpError
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.remote.leader_changes import release_queue
 from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
@@ -338,7 +337,7 @@ def test_a_leader_change_ends_the_queues_leases(
     lender.open("a", 1).start_expiry(10)
     lease = lender.open("b")
     heard = lender.heard
-    node.queue("q").role = REMOTE_LEADER
+    node.queue("q").resign()
     held = release_queue(node.broker, node.queue("q"))
     assert [(entry.message.body, entry.outstanding) for entry in held] == [
         (b"1", False),

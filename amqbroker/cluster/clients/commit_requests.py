@@ -30,7 +30,6 @@ from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.limits.admission import fits
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.remote.remote_sessions import term_of
@@ -86,7 +85,7 @@ class ProxyBarrier:
     def verdict(self) -> int:
         """Return ACCEPTED, or UNDECIDED if a queue's term has ended in the meantime."""
         for queue, term in self._terms.items():
-            if queue.role == REMOTE_LEADER or term_of(queue) != term:
+            if not queue.is_served() or term_of(queue) != term:
                 return UNDECIDED
         return ACCEPTED
 
@@ -194,7 +193,7 @@ class CommitChecks:
             return
         for key, request in list(self._awaiting_room.items()):
             node, queue = key
-            if queue.deleted or queue.role == REMOTE_LEADER or fits(queue, request[1], False):
+            if queue.deleted or not queue.is_served() or fits(queue, request[1], False):
                 del self._awaiting_room[key]
                 self._reply(node, request[0], UNDECIDED)
 
@@ -213,7 +212,7 @@ class CommitChecks:
             term = unpacker.number()
             tags.extend(_read_tags(unpacker, channel))
             messages = _read_messages(unpacker)
-            if queue is None or queue.role == REMOTE_LEADER or term_of(queue) != term:
+            if queue is None or not queue.is_served() or term_of(queue) != term:
                 return UNDECIDED
             terms[queue] = term
             has_messages = has_messages or bool(messages)
@@ -241,9 +240,7 @@ def _pack_commit_part(packer: Packer, part: CommitPart) -> None:
     for entry in part.deliveries:
         for number in (entry.leader_tag(), entry.queue_id, entry.index):
             packer.number(number)
-    reads_headers = (
-        queue.deduplication is not None or queue.groups is not None or queue.schedule is not None
-    )
+    reads_headers = bool(queue.admissions or queue.rules.schedule_header or queue.has_groups())
     packer.number(len(part.messages))
     for message in part.messages:
         packer.number(len(message.body))

@@ -36,7 +36,6 @@ from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.registry import CONSISTENT_HASH, FANOUT, MODULUS_HASH
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.runtime.scheduler import BYTES_PER_UNIT, METHOD_WORK, Budget, Job
@@ -125,7 +124,7 @@ def _key_of(queue: Queue) -> tuple[str, str]:
 
 def _has_expired(queue: Queue, message: Message, age_ms: int) -> bool:
     """Return whether a queue would have dropped a message, had it arrived `age_ms` ago."""
-    if queue.rules.dead_letter_exchange is not None or queue.schedule is not None:
+    if queue.rules.dead_letter_exchange is not None or queue.rules.schedule_header:
         return False
     if queue.has_delivery_time(message):
         return False
@@ -269,7 +268,7 @@ class ParkedPublishes(PublishGate):
     ) -> bool:
         size, spill = int(self._parked_bytes(queue)), self._spill
         if queue in spill.cursors:
-            if cluster.is_member(queue.leader) and (is_heavy or queue.role != REMOTE_LEADER):
+            if cluster.is_member(queue.leader) and (is_heavy or queue.is_served()):
                 return True
             size += spill.memory_bytes
         if size < bytes_max:

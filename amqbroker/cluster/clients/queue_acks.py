@@ -21,7 +21,6 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import SOLE_REPLICA
 from amqbroker.store.journal.journal import Journal
 
 
@@ -99,5 +98,5 @@ class QueueAcks:
         """Return whether this node still leads the queue as it did at the admission."""
         queue = admitted.queue
         if admitted.led is None:
-            return queue.role == SOLE_REPLICA and not queue.deleted
+            return queue.is_sole_replica() and not queue.deleted
         return self._leaders.queues.get(queue.id) is admitted.led

@@ -23,7 +23,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.cluster_api import Publisher, Spoolable
 from amqbroker.exchanges.base import Exchange
 from amqbroker.message import Message
-from amqbroker.queues.limits.admission import CAPACITY_CHECKED
+from amqbroker.queues.feature import CAPACITY_CHECKED
 from amqbroker.queues.queue import Queue
 
 CHUNK_BYTES: Final = 128 * 1024

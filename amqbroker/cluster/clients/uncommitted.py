@@ -15,7 +15,6 @@ from amqbroker.cluster.clients.session_messages import RemoteSessions
 from amqbroker.core.broker import Broker
 from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.registry import registry_of
@@ -107,7 +106,7 @@ class UncommittedChanges:
         is_follower = broker.cluster is not None and not broker.cluster.is_controller()
         for queue_id in ids if is_follower else []:
             queue = broker.queues_by_id.get(queue_id)
-            if queue and queue.vhost and queue.auto_delete and queue.role != REMOTE_LEADER:
+            if queue and queue.vhost and queue.auto_delete and queue.is_served():
                 queue.consumers.had_consumer = True
                 broker.on_consumer_removed(broker.vhosts[queue.vhost.name], queue)
         ids.clear()

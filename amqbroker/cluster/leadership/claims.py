@@ -31,9 +31,9 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClaimsApi
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import remote_sessions, revoked
@@ -179,7 +179,7 @@ class Claims(ClaimsApi):
                 continue
             if term_of(queue) <= ack.term:
                 self._recent_acks.append((at, ack))
-            elif queue.stream is None and queue.deduplication is None:
+            elif queue.stream is None and deduplication_of(queue) is None:
                 self._send_settlement(ack)
 
     def connection_lost(self, node: str) -> None:
@@ -362,7 +362,7 @@ class Claims(ClaimsApi):
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
-            if queue.role != REMOTE_LEADER or queue.id in self._new_leader.takeovers:
+            if queue.is_served() or queue.id in self._new_leader.takeovers:
                 self._new_leader.settle(leader, settlement)
             else:
                 self.hold_settlement(settlement)
@@ -388,7 +388,7 @@ def _describe(own_id: str, claim: Claim) -> RemoteClaim:
         sent.progress = consumer.progress
         if consumer.progress is not None and consumer.progress.is_named:
             sent.held_offsets = claim.held_offsets
-    sent.has_group_keys, sent.has_etas = queue.groups is not None, queue.rules.counts_deliveries
+    sent.has_group_keys, sent.has_etas = queue.has_groups(), queue.rules.counts_deliveries
     for entry in claim.deliveries:
         key = (int(entry.queue_id), int(entry.index))
         sent.message_keys.append(key)

@@ -26,6 +26,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
+from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in, oldest_index
@@ -42,10 +43,7 @@ ANSWERED_RECORD: Final = "publishes-answered"
 
 def _is_doubtful(line: Line) -> bool:
     queue = line.queue
-    in_flight = (
-        queue.dead_letters is not None
-        and count_in(queue, DEAD_LETTERING) > queue.blocked_dead_letters()
-    )
+    in_flight = count_in(queue, DEAD_LETTERING) > blocked_dead_letters(queue)
     return queue.placement is None and (in_flight or line.doubtful_until > oldest_index(line))
 
 

@@ -9,7 +9,7 @@
 
 A node has one of three roles in a replicated queue:
 
-    leader    has the consumers, rules and all messages; `Queue.role` is LEADER
+    leader    has the consumers, rules and all messages; it has `Queue.serving`
     mirror    stores the messages without serving them (queues/replication/replica.py)
     neither   has only the definition
 """
@@ -34,14 +34,16 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.recovery.orphans import adopt_orphans
-from amqbroker.core.serving import end_serving
+from amqbroker.core.serving import save_serving
 from amqbroker.core.transient_storage import held_entries
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication import non_durable
 from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.replication.horizon import forget_horizons
-from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.queues.streams.stream import stream_of
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import leader_changes
 
@@ -95,9 +97,9 @@ class Failover:
             return
         assert before is None or before.term <= placement.term, "the term decreased"
         is_new_term = before is not None and placement.term > before.term
-        if queue.stream is not None and placement.eligible:
+        if (stream := stream_of(queue)) is not None and placement.eligible:
             # With one replica in sync, readers stop at the checkpoint, so bring it up to date.
-            queue.stream.flush()
+            stream.flush()
         queue.placement = placement
         queue.leader = placement.leader
         if queue.durable:
@@ -123,7 +125,7 @@ class Failover:
                 self._record_takeover(queue, before)
         elif led is not None:
             led.update_placement(placement)
-        if queue.role == REMOTE_LEADER:
+        if not queue.is_served():
             if not has_replica(self._nodes, placement):
                 self._release_replica(queue)
             else:
@@ -243,7 +245,7 @@ class Failover:
         """
         if queue.placement is None:
             return
-        queue.role = REMOTE_LEADER
+        queue.cancel_serving()
         self._convert_to_mirror(queue)
         self._new_leader.handover_states.queue_recovered(queue, queue.placement)
         self._repairs.queue_recovered(queue)
@@ -272,13 +274,14 @@ class Failover:
         if placement is None:
             return
         leads = self.is_leader(placement) and self._repairs.may_lead(queue)
-        queue.role = LEADER if leads else REMOTE_LEADER
+        if not leads:
+            queue.cancel_serving()
         if has_messages:
             self.queue_recovered(queue)
             if self.is_leader(placement):
                 self._queue_leaders.lead(queue, placement)
                 self._new_leader.begin(queue, placement.term, is_forced=True)
-        elif queue.role == LEADER:
+        elif leads:
             self._queue_leaders.lead(queue, placement)
             self._repairs.began_leading(queue)
         elif self._nodes.own_id in placement.replicas:
@@ -300,7 +303,7 @@ class Failover:
         self._queue_leaders.stop_leading(queue.id)
         self._new_leader.abandon(queue.id, NO_TERM)
         self._new_leader.handover_states.forget(queue.id)
-        if queue.role == REMOTE_LEADER:
+        if not queue.is_served():
             self._clear_replica(queue)
         queue.replicator = None
 
@@ -315,14 +318,13 @@ class Failover:
         The leader is either the node that already hosts the queue, or a node that inherited the
         host's data.
         """
-        if queue.role == SOLE_REPLICA:
+        if queue.is_served():
             held = held_entries(self._broker, queue)
             for line in queue.lines():
                 attach(line, None).start_replicating(
                     [entry for entry in held if entry.line is line]
                 )
             if self.is_leader(placement):
-                queue.role = LEADER
                 self._queue_leaders.lead(queue, placement)
                 self._repairs.began_leading(queue)
                 for consumer in queue.consumers.all:
@@ -331,7 +333,7 @@ class Failover:
             else:
                 # The placement was decided before this node restarted, so this node may not lead.
                 # Wait for the controller to appoint a leader.
-                queue.role = REMOTE_LEADER
+                queue.resign()
                 self._forwarding.stop_accepting(queue)
                 self._step_down(queue)
         elif has_replica(self._nodes, placement):
@@ -341,11 +343,12 @@ class Failover:
 
     def _stop_leading(self, queue: Queue) -> None:
         """End this node's term as the leader of a queue."""
-        was_serving = queue.role != REMOTE_LEADER
+        was_serving = queue.is_served()
         placement = queue.placement
         assert placement is not None, queue.name
+        if was_serving:
+            queue.resign()
         queue.touch()
-        queue.role = REMOTE_LEADER
         queue.replicator = None
         self._queue_leaders.stop_leading(queue.id)
         self._forwarding.stop_accepting(queue)
@@ -361,7 +364,7 @@ class Failover:
         self._claims.stepped_down(queue)
         dead_letters = self._broker.dead_letters.abandon(queue)
         held = leader_changes.release_queue(self._broker, queue)
-        queue.step_down()
+        queue.end_serving()
         for line in queue.lines():
             attach(line, queue.replicator).step_down(
                 [entry for entry in [*held, *dead_letters] if entry.line is line]
@@ -370,10 +373,9 @@ class Failover:
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         assert queue.placement is not None, queue.name
-        end_serving(self._broker, queue)
+        save_serving(self._broker, queue)
         self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])
-        queue.touch()
-        queue.role = REMOTE_LEADER
+        queue.resign()
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)
         self._step_down(queue)
@@ -391,5 +393,5 @@ class Failover:
         for line in queue.lines():
             if line.log is not None and isinstance(line.log.observer, Replica):
                 line.log.observer.clear()
-        if queue.deduplication is not None:
-            queue.deduplication.clear()
+        if (cache := deduplication_of(queue)) is not None:
+            cache.clear()

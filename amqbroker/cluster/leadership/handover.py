@@ -34,8 +34,9 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog, ensure_dead_letters
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 
@@ -351,15 +352,15 @@ class Handovers:
         wait = self._in_flight_waits.pop(queue_id, None)
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
-        if queue is None or queue.role == REMOTE_LEADER:
+        if queue is None or not queue.is_served():
             return
         if placement is None or placement.version != version:
-            if queue.dead_letters is not None:
-                queue.dead_letters.stop_draining()
+            if (backlog := queue.find(DeadLetterBacklog)) is not None:
+                backlog.stop_draining()
             return
         wait = wait or InFlightWait(self._broker, queue, version)
         if not wait.is_over():
-            queue.ensure_dead_letters().is_draining = True
+            ensure_dead_letters(queue).is_draining = True
             wait.version = version
             self._in_flight_waits[queue_id] = wait
             return
@@ -380,9 +381,11 @@ class Handovers:
         pace = self._nodes.pace
         self._in_transit.requeue_removed()
         for led in self._queue_leaders.queues.values():
+            if not led.queue.is_served():
+                continue
             if self._in_transit.count_in_flight(led.queue) > 0:
-                led.queue.ensure_dead_letters().is_draining = True
-            elif led.queue.role != REMOTE_LEADER:
+                ensure_dead_letters(led.queue).is_draining = True
+            else:
                 if pace.is_used_up():
                     return False
                 pace.spend(1)
@@ -393,7 +396,7 @@ class Handovers:
     def has_active_leader(self) -> bool:
         """Return whether this node serves a replicated queue, or is taking one over."""
         return any(
-            led.queue.role != REMOTE_LEADER or led.is_awaiting_claims
+            led.queue.is_served() or led.is_awaiting_claims
             for led in self._queue_leaders.queues.values()
         )
 

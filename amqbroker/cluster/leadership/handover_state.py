@@ -31,8 +31,9 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.replication.marks import Marks, marks_of
-from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.streams.stream import stream_of
 from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
@@ -149,8 +150,8 @@ class Inheritance:
     def inherit_marks(self, led: QueueLeader, publish_numbers: dict[int, int]) -> dict[int, Marks]:
         """Return the marks by line id. `publish_numbers` is a snapshot from the term's start."""
         state = self._state
-        if self._queue.stream is not None:
-            for name, bookmark in self._queue.stream.checkpoint.bookmarks.items():
+        if (stream := stream_of(self._queue)) is not None:
+            for name, bookmark in stream.checkpoint.bookmarks.items():
                 bookmark.repeats_until = state.delivered_offsets.get(name, bookmark.repeats_until)
         if not state.marks:
             return {}
@@ -207,12 +208,12 @@ class HandoverStates:
         leases = leases_of(self._broker) if queue.unacked_count > 0 else None
         if leases is not None:
             state.leases = leases.save(queue)
-        if queue.stream is None:
+        if (stream := stream_of(queue)) is None:
             state.marks = self._collect_marks(led)
             for watch in _ack_watches(self._broker, queue):
                 watch.add_ages(state.delivery_ages_ms)
         else:
-            for name, bookmark in queue.stream.checkpoint.bookmarks.items():
+            for name, bookmark in stream.checkpoint.bookmarks.items():
                 state.delivered_offsets[name] = bookmark.delivered_until()
         state.exact_since_term = led.exact_since_term
         state.publish_numbers = dict(self._publish_numbers.last_numbers_of(queue.id))
@@ -225,7 +226,8 @@ class HandoverStates:
 
     def _collect_marks(self, led: QueueLeader) -> dict[int, Marks]:
         broker, queue = self._broker, led.queue
-        marked = [] if queue.dead_letters is None else queue.dead_letters.redelivered_entries()
+        features = queue.context.features.all
+        marked = [entry for each in features for entry in each.redelivered_entries(queue)]
         if broker.dead_letters.count_in_flight(queue) > 0:
             for entry in marked:
                 entry.line.doubt(entry.index)
@@ -266,7 +268,7 @@ class HandoverStates:
         if queue is None and node in self._nodes.stopping:
             # The state may have overtaken the queue's declaration, which the controller sends.
             self._states[queue_id] = state
-        elif queue is not None and queue.role == REMOTE_LEADER:
+        elif queue is not None and not queue.is_served():
             self._states[queue.id] = state
             self.discard_if_outdated(queue)
 

@@ -27,9 +27,11 @@ from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement
 from amqbroker.cluster.transport.packing import Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.core.serving import begin_serving
+from amqbroker.core.serving import load_serving
 from amqbroker.errors import lost_queue_text
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.consumers import ConsumerRecord
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import restore_eta
@@ -41,7 +43,6 @@ from amqbroker.queues.replication.consumer_order import (
     save_consumer_order,
 )
 from amqbroker.queues.replication.consumer_records import (
-    ConsumerRecord,
     estimate_deliveries,
     save_record,
     take_records,
@@ -49,11 +50,12 @@ from amqbroker.queues.replication.consumer_records import (
 from amqbroker.queues.replication.horizon import forget_horizons, marks_from_horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.non_durable import was_consumed
-from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.streams.stream import Stream
+from amqbroker.queues.streams.stream import Stream, stream_of
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.retries import retries_of
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume import settling
@@ -157,10 +159,10 @@ class NewLeader:
         """
         if is_forced:
             forget_horizons(queue)
-        if queue.deduplication is not None:
-            queue.deduplication.abort_sync()
-        if queue.stream is not None and not is_forced:
-            queue.stream.truncate_at_gap()
+        if (cache := deduplication_of(queue)) is not None:
+            cache.abort_sync()
+        if (stream := stream_of(queue)) is not None and not is_forced:
+            stream.truncate_at_gap()
         for line in queue.lines():
             replica = attach(line, None)
             if not is_forced:
@@ -169,8 +171,8 @@ class NewLeader:
             replica.replicator = queue.replicator
             # After a restart, this replica is newer than those of earlier terms.
             replica.advance_to(line.next_index)
-        if queue.stream is not None:
-            queue.stream.begin_term()
+        if (stream := stream_of(queue)) is not None:
+            stream.begin_term()
         open_ledger(queue, 0)
         numbers = dict(self._queue_leaders.publish_numbers.last_numbers_of(queue.id))
         self.takeovers[queue.id] = Takeover(queue, term, self._broker.now, numbers)
@@ -220,7 +222,7 @@ class NewLeader:
         own_term = remote_sessions.term_of(queue)
         if term < own_term:
             return
-        if queue_id not in self.takeovers and queue.role != REMOTE_LEADER:
+        if queue_id not in self.takeovers and queue.is_served():
             self._apply_late_claim(queue, claim, proxy)
             return
         if queue_id in self.takeovers or term > own_term:
@@ -308,7 +310,7 @@ class NewLeader:
         queue = self._broker.queues_by_id.get(settlement.queue_id)
         if queue is None:
             return
-        if queue.role == REMOTE_LEADER:
+        if not queue.is_served():
             placement = queue.placement
             if queue.id in self.takeovers or placement is None or term > placement.term:
                 settlement.term = 0 if term == NO_TERM else term
@@ -322,8 +324,8 @@ class NewLeader:
             queue.consumers.had_consumer = True
             self._delete_if_unused(queue)
             return
-        if queue.stream is not None:
-            _settle_offset(queue.stream, settlement)
+        if (stream := stream_of(queue)) is not None:
+            _settle_offset(stream, settlement)
             return
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
@@ -344,7 +346,7 @@ class NewLeader:
         """Apply auto-delete after takeovers, which may end in the middle of a definition change."""
         while self._left_queues:
             queue = self._left_queues.pop()
-            if queue.role == LEADER and not queue.deleted:
+            if queue.is_replicated_leader() and not queue.deleted:
                 self._delete_if_unused(queue)
 
     def _delete_if_unused(self, queue: Queue) -> None:
@@ -440,9 +442,7 @@ class NewLeader:
     def _has_all_claims(self, takeover: Takeover, version: Version, members: list[str]) -> bool:
         # With message groups or a single active consumer, only one worker may hold a message. Wait
         # longer for an unreachable node then, until it has closed its client connections.
-        is_exclusive = (
-            takeover.queue.groups is not None or takeover.queue.consumers.is_single_active
-        )
+        is_exclusive = takeover.queue.has_groups() or takeover.queue.settings().is_single_active()
         timeout_s = self._nodes.election.cut_off_timeout_s() if is_exclusive else FAILURE_TIMEOUT_S
         for node in members:
             if node == self._nodes.own_id:
@@ -457,7 +457,6 @@ class NewLeader:
 
     def _serve(self, takeover: Takeover) -> None:
         queue = takeover.queue
-        assert queue.role == REMOTE_LEADER, "the queue is already being served"
         del self.takeovers[queue.id]
         led = self._queue_leaders.queues[queue.id]
         led.is_awaiting_claims = False
@@ -486,9 +485,9 @@ class NewLeader:
         guesses = estimate_deliveries(queue, takeover.term, absent, held, marks)
         held.extend(guesses)
         self._nodes.pace.spend(len(guesses) // DELIVERIES_PER_STEP)
+        queue.begin_serving()
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held, marks)
-        queue.role = LEADER
-        begin_serving(queue, len(entries), is_planned=inheritance is not None, is_paced=True)
+        load_serving(queue, len(entries), is_planned=inheritance is not None, is_paced=True)
         led.hold_inherited_messages()
         if inheritance is not None:
             inheritance.restore_leases(entries)
@@ -501,8 +500,8 @@ class NewLeader:
         done = [entries.pop(each.message_key(), None) for each in settlements]
         if inheritance is not None:
             inheritance.restore_queue(entries)
-            if queue.stream is not None:
-                _resume_named_consumers(queue.stream, own, claims, settlements)
+            if (stream := stream_of(queue)) is not None:
+                _resume_named_consumers(stream, own, claims, settlements)
         if absent:
             guessed = [entries.pop(key) for key in guesses if key in entries]
             version = takeover.version or NONE
@@ -517,8 +516,6 @@ class NewLeader:
                 _apply_settlement(queue, settled_entry, each)
         # A policy may have changed while the consumers had no leader.
         queue.consumers.rules_changed()
-        assert queue.vhost is not None, queue.name
-        self._broker.start_expiry(self._broker.vhosts[queue.vhost.name], queue)
         queue.wake()
         for claim in own:
             _revoke_ungranted(claim)
@@ -616,8 +613,8 @@ def _promote(
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
     forget_horizons(queue)
-    if queue.deduplication is not None:
-        queue.deduplication.find_messages()
+    if (cache := deduplication_of(queue)) is not None:
+        cache.find_messages()
     return entries
 
 
@@ -677,7 +674,7 @@ def _without_guarded(queue: Queue, settlements: list[Settlement]) -> list[Settle
     """Leave out the settlements that may be older than a dropped duplicate
     (queues/deduplication/late_acks.py).
     """
-    unfinished = None if queue.deduplication is None else queue.deduplication.unfinished
+    unfinished = None if (cache := deduplication_of(queue)) is None else cache.unfinished
     if unfinished is None:
         return settlements
     guards = unfinished.guards
@@ -692,10 +689,10 @@ def _take_available(
     A message that stands in for a dropped duplicate stays, because it must be processed again.
     """
     found: dict[tuple[int, int], QueueEntry] = {}
-    unfinished = None if queue.deduplication is None else queue.deduplication.unfinished
+    unfinished = None if (cache := deduplication_of(queue)) is None else cache.unfinished
     if unfinished is not None:
         message_keys = [k for k in message_keys if not unfinished.guards.has(k[0], k[1])]
-    retries = queue.retries
+    retries = retries_of(queue)
     if retries is not None:
         for key in message_keys:
             waiting = retries.take_by_index(key[0], key[1])
@@ -732,7 +729,7 @@ def _apply_settlement(queue: Queue, entry: QueueEntry, settlement: Settlement) -
 
 def _assign_slot(queue: Queue, entry: QueueEntry, group_key: bytes | None) -> None:
     """Give a client's message a slot in its group. The key is None if its node did not send it."""
-    groups = queue.groups
+    groups = queue.find(MessageGroups)
     if groups is not None and group_key is None:
         groups.mark_key_unknown(entry)
     elif groups is not None and group_key is not None:

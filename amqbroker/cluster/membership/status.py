@@ -15,7 +15,6 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.store.journal.batch import Batch
 
 # The interval between recounts of the queues that this node leads. Counting takes about a
@@ -161,7 +160,7 @@ class StatusExchange:
         if self._broker.now - self._counted_at >= RECOUNT_INTERVAL_S:
             self._counted_at = self._broker.now
             queues = self._broker.queues_by_id.values()
-            self._leader_count = sum(queue.role != REMOTE_LEADER for queue in queues)
+            self._leader_count = sum(queue.is_served() for queue in queues)
             self._under_replicated_count = under_replicated
         status.leader_count = self._leader_count
         status.under_replicated_count = self._under_replicated_count

@@ -70,6 +70,7 @@ from amqbroker.queues.replication.placement import (
     offsets_from,
 )
 from amqbroker.queues.rules.settings import Settings
+from amqbroker.queues.streams.stream import stream_of
 from amqbroker.runtime import log
 
 # A replica whose node has been absent for this long is moved to another node, if a spare node is
@@ -694,7 +695,7 @@ class Placements:
         That is so if all have restarted, and this node's own data is a copy or a snapshot. The
         stream has had no leader since, so the other nodes may have been reverted too.
         """
-        stream = queue.stream
+        stream = stream_of(queue)
         if stream is None or not stream.is_restored or self.succession.trusted(queue, placement):
             return False
         return self._states.has_condition(self._nodes.own_id, queue.id, UNVERIFIED)

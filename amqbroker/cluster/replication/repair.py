@@ -40,7 +40,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach, missing_until_of
 from amqbroker.queues.replication.watermark import is_async
 from amqbroker.runtime import log
@@ -319,7 +319,7 @@ class Repairs:
         for queue in damaged:
             self._doubt(queue, DAMAGED)
         for queue in list(self._damage.damaged_replicas.values()):
-            if queue.role != REMOTE_LEADER and not has_other_source(queue):
+            if queue.is_served() and not has_other_source(queue):
                 # The last other source has left, so the readers skip the damage.
                 self.forget(queue.id)
         if self._repaired_count > 0 and not self._damage.damaged_replicas:

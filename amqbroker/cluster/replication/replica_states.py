@@ -21,6 +21,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.streams.stream import stream_of
 
 # The conditions of a replica.
 TRUSTED: Final = 0  # it has everything that its node has acknowledged
@@ -103,8 +104,8 @@ def current_state(queue: Queue, condition: int) -> ReplicaState:
         if log is not None:
             state.ends[int(line.id - queue.id)] = int(log.next_index)
             state.message_count += log.stored_count()
-    if queue.stream is not None:
-        state.checkpoint = queue.stream.checkpoint.serial
+    if (stream := stream_of(queue)) is not None:
+        state.checkpoint = stream.checkpoint.serial
     return state
 
 

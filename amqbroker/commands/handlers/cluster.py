@@ -30,7 +30,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.apply import apply_definition
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.ensemble import EnsembleWatch
@@ -516,9 +515,7 @@ def _is_mirrored_here(queue: Queue, components: ClusterComponents) -> bool:
     """Return whether this node has a replica of the queue but is not its leader."""
     placement = queue.placement
     return (
-        placement is not None
-        and queue.role == REMOTE_LEADER
-        and components.node_id in placement.replicas
+        placement is not None and not queue.is_served() and components.node_id in placement.replicas
     )
 
 

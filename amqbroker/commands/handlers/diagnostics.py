@@ -22,8 +22,8 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import FirstMatches, Match
 from amqbroker.management.search.results import holder_of
 from amqbroker.management.search.walk import Search
-from amqbroker.queues import states
 from amqbroker.queues.state_names import UNACKNOWLEDGED
+from amqbroker.queues.waiting.groups import blocked_groups
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect
 from amqbroker.transfer.selection import Selection
@@ -149,7 +149,7 @@ class DiagnosticCommands:
         """List a queue's message groups that have blocked messages, those with the most first."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
-        groups = states.blocked_groups(queue, checked_count(count))
+        groups = blocked_groups(queue, checked_count(count))
         return Rows(list(BLOCKED_GROUP_COLUMNS), iter([[key, size] for key, size in groups]))
 
     async def list_unacknowledged(self, vhost: str, name: str, count: int = 100) -> Rows:

@@ -34,7 +34,6 @@ from amqbroker.management.errors import (
 )
 from amqbroker.management.lookup import find_vhost
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import drained
 from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
@@ -175,7 +174,7 @@ class LeaseCommands:
 
         def settle(broker: Broker) -> list[str]:
             queue = actions.find_queue(broker, vhost, name)
-            if queue.role == REMOTE_LEADER:
+            if not queue.is_served():
                 # The leases may be on their way to the next leader.
                 raise leader_changed_error(name)
             return [

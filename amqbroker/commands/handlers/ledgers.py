@@ -16,7 +16,6 @@ from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.listings.exchanges import UNROUTABLE
 from amqbroker.management.listings.ledgers import node_totals, queue_ledger
 from amqbroker.management.lookup import find_vhost
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics import reasons
 from amqbroker.server.loop.runner import Runner
 
@@ -68,7 +67,7 @@ def _entry_rows(vhosts: list[VirtualHost]) -> Iterator[list[object]]:
     """Yield the counts that are not 0, and always that of acknowledgements."""
     for vhost in vhosts:
         for queue in list(vhost.queues.values()):
-            if queue.role == REMOTE_LEADER:
+            if not queue.is_served():
                 continue
             removed = {reasons.ACKNOWLEDGED.name: 0} | queue.ledger.counts(reasons.REMOVALS)
             for name, count in removed.items():

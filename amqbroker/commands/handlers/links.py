@@ -11,7 +11,6 @@ from amqbroker.commands.audit import Subject
 from amqbroker.commands.registry import Commands, On, Result, Rows, next_rows
 from amqbroker.management import links, parameters
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import count_in
 from amqbroker.server.loop.runner import Runner
@@ -77,7 +76,7 @@ class LinkCommands:
             ]
             for vhost in filter(None, map(vhosts.get, [only_vhost] if only_vhost else vhosts))
             for (exchange, ttl_ms), queue in vhost.delay_queues.items()
-            if queue.role != REMOTE_LEADER
+            if queue.is_served()
         ]
         columns = ["vhost", "name", "exchange", "messages_ready", "messages", "ttl_ms", "node"]
         return Rows(columns, iter(rows))

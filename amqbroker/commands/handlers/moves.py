@@ -51,12 +51,12 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import IDS_MAX, Extent, RetryNow
 from amqbroker.management.search.walk import Search
 from amqbroker.management.session import queue_down_reason, queue_full_text
-from amqbroker.queues.limits.admission import REFUSED as NOT_TAKEN
+from amqbroker.queues.feature import REFUSED as NOT_TAKEN
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import DELAYED, SCHEDULED
 from amqbroker.queues.states import ALL
 from amqbroker.queues.stored_state import owns_state
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.server.auth.checks import SERVICE_FAILED
 from amqbroker.server.loop.runner import Runner
 from amqbroker.sessions.access.permissions import locked_error
@@ -320,7 +320,7 @@ class MoveCommands:
                     "the node is stopping: the move continues in the background after its restart"
                 )
                 raise ManagementError(REFUSED, f"{text} (moved so far: {move.moved_count})")
-            if term >= move.term and queue.role != REMOTE_LEADER:
+            if term >= move.term and queue.is_served():
                 return await self._start(request, queue, move, wait=wait)
             await self._runner.wait_turn()
 
@@ -367,7 +367,7 @@ class MoveCommands:
         try:
             await run_search(self._runner, search)
         finally:
-            schedule = search.queue.schedule
+            schedule = search.queue.find(Schedule)
             if schedule is not None and retry.count > 0 and owns_state(search.queue):
                 self._runner.administer(lambda _: schedule.save_released())
         warnings = list(search.problems)
@@ -696,7 +696,7 @@ def _check_source(request: MoveRequest, queue: Queue) -> None:
         if request.action == DELETE:
             text = f"messages cannot be deleted from stream '{name}': only retention removes them"
         raise ManagementError(REFUSED, text)
-    if queue.role == REMOTE_LEADER:
+    if not queue.is_served():
         raise leader_changed_error(name)
 
 

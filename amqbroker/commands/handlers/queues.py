@@ -54,6 +54,7 @@ from amqbroker.message import Message
 from amqbroker.queue_options import QUORUM
 from amqbroker.queues import states
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
+from amqbroker.queues.waiting.retries import retry_now
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import TimeSlices, drained
 
@@ -114,7 +115,7 @@ class QueueCommands:
         """Make the delayed messages of a queue ready."""
 
         def retry(broker: Broker) -> int:
-            return states.retry_now(actions.find_queue(broker, vhost, name))
+            return retry_now(actions.find_queue(broker, vhost, name))
 
         return {"messages": self._runner.administer(retry)}
 

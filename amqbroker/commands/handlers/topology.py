@@ -29,7 +29,6 @@ from amqbroker.management.listed_bindings import ListedBindings
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session, queue_down_reason
 from amqbroker.management.values import arguments_error
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.runtime.scheduler import (
     MustWait,
 )
@@ -124,7 +123,7 @@ class TopologyCommands:
         vhost = find_vhost(broker, vhost_name)
         exchange = vhost.exchanges.get(name)
         partitions = [] if exchange is None else partitions_of(vhost, exchange)
-        remote = [queue for queue in partitions if queue.role == REMOTE_LEADER]
+        remote = [queue for queue in partitions if not queue.is_served()]
         if not remote:
             return
         for queue in remote:

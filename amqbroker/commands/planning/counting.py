@@ -22,7 +22,6 @@ from amqbroker.management.plans.plan import Item, Place, Plan, queue_in
 from amqbroker.management.plans.planned_graph import PlannedGraph
 from amqbroker.management.route_graph import Paced
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.states import held_count
 from amqbroker.server.loop.runner import Runner
@@ -164,7 +163,7 @@ class Counting:
         by_node: dict[str, list[list[Any]]] = {}
         async for (vhost, name), threat in paced(threats.items()):
             if (queue := queue_in(broker, vhost, name)) and not self._has_ended(queue):
-                leader = queue.leader if queue.role == REMOTE_LEADER else ""
+                leader = queue.leader if not queue.is_served() else ""
                 by_node.setdefault(leader, []).append([vhost, name, threat])
                 found[vhost, name] = None
 
@@ -248,7 +247,7 @@ def _add_threats(plan: Plan, graph: PlannedGraph) -> Paced[list[Destination]]:
 
 
 def _may_hold_messages(queue: Queue) -> bool:
-    return queue.role == REMOTE_LEADER or held_count(queue) > 0
+    return not queue.is_served() or held_count(queue) > 0
 
 
 def _header_names(graph: PlannedGraph, source: Destination) -> Paced[list[str]]:

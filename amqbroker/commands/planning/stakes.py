@@ -25,11 +25,13 @@ from amqbroker.management.plans.losses import (
 )
 from amqbroker.management.search.collectors import Collector
 from amqbroker.management.search.walk import Search
+from amqbroker.queues.dead_letters.backlog import has_waiting_dead_letters
 from amqbroker.queues.limits.length_limits import limited_size
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import NO_LIMIT, Rules
 from amqbroker.queues.state_names import DEAD_LETTERING, STATES, UNACKNOWLEDGED
-from amqbroker.queues.states import count_in, has_waiting_dead_letters
+from amqbroker.queues.states import count_in
+from amqbroker.queues.streams.stream import stream_of
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
 
@@ -103,8 +105,8 @@ class _Survey:
             if repr(each) not in self._rules:
                 self._rules[repr(each)] = rules_from(*each)
         planned = [self._rules[repr(each)] for each in threat.get("rules", ())]
-        if queue.stream is not None:
-            loss.dropped = max(map(queue.stream.count_beyond_limits, planned), default=0)
+        if (stream := stream_of(queue)) is not None:
+            loss.dropped = max(map(stream.count_beyond_limits, planned), default=0)
             return stake
         last = planned[-1] if planned else queue.rules
         failing = await self._add_failures(last)
@@ -159,7 +161,7 @@ class _Survey:
         """Add the remaining messages that expire, and those that an expiring queue takes along."""
         queue, loss = self._queue, self._stake.loss
         left = int(queue.waiting_count() + queue.unacked_messages()) - gone
-        expires = gains_expiry(queue, rules) and not queue.consumers.is_paused
+        expires = gains_expiry(queue, rules) and not queue.settings().is_paused
         due = 0
         if left > 0 and queue.needs_message_checks and (expires or "headers" in self._threat):
             sample = await self._live_sample()

@@ -49,6 +49,13 @@ from amqbroker.core.dead_letters.warnings import DeadLetterWarnings
 from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import link_ids
+from amqbroker.queues.dead_letters.backlog import (
+    DeadLetterBacklog,
+    blocked_dead_letters,
+    ensure_dead_letters,
+    is_draining,
+    loading_dead_letters,
+)
 from amqbroker.queues.dead_letters.checkpoint import (
     AWAITED,
     COPIED,
@@ -68,9 +75,9 @@ from amqbroker.queues.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.admission import IGNORE_LIMITS, NEVER, REFUSED, RESENT, fits, verdict
+from amqbroker.queues.feature import IGNORE_LIMITS, REFUSED, RESENT
+from amqbroker.queues.limits.admission import NEVER, fits, verdict
 from amqbroker.queues.limits.ttl import expect_expiry
-from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.statistics import reasons
@@ -143,7 +150,7 @@ class PendingDeadLetter:
         self.entry = entry
         self.reason = reason
         self.served: list[Queue] = []
-        restored = queue.ensure_dead_letters().restored
+        restored = ensure_dead_letters(queue).restored
         self.served_earlier = (
             NO_IDS if restored is None else frozenset(restored.values_of(COPIED, entry))
         )
@@ -174,11 +181,11 @@ class PendingDeadLetter:
             return False
         if (
             self.reason == MAXLEN
-            and not self.queue.ensure_dead_letters().keeps_unroutable_overflow()
+            and not ensure_dead_letters(self.queue).keeps_unroutable_overflow()
         ):
             return False
         return not self.served_earlier and all(
-            target.deleted and target.role != SOLE_REPLICA for target in self.served
+            target.deleted and not target.is_sole_replica() for target in self.served
         )
 
 
@@ -311,7 +318,7 @@ class DeadLettering(TimerTarget):
             entry = discard.entries[discard.position]
             discard.position += 1
             inbox.count -= 1
-            discard.queue.ensure_dead_letters().mark_routed(entry)
+            ensure_dead_letters(discard.queue).mark_routed(entry)
             copies = self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
             budget.charge(DEAD_LETTER_COST * (copies + vhost_of(discard.queue).take_routing_work()))
             if discard.position == len(discard.entries):
@@ -352,7 +359,7 @@ class DeadLettering(TimerTarget):
     def rules_changed(self, queue: Queue) -> None:
         """Retry the dead letters that wait in or for a queue whose rules have changed."""
         self.unroutable.request_sweep(queue)
-        if queue.blocked_dead_letters() > 0:
+        if blocked_dead_letters(queue) > 0:
             # What the checkpoint records depends on the strategy.
             self._request_checkpoint(queue)
         self._review_blocked(queue)
@@ -370,8 +377,8 @@ class DeadLettering(TimerTarget):
         """Drop the waiting dead letters of a queue that is being deleted, and return their number.
         Without `at-least-once`, those that have a target are still routed.
         """
-        if queue.dead_letters is not None:
-            queue.dead_letters.stop_draining()
+        if (backlog := queue.find(DeadLetterBacklog)) is not None:
+            backlog.stop_draining()
         if queue.rules.keeps_dead_letters:
             entries = self._take_waiting(queue)
         else:
@@ -389,7 +396,7 @@ class DeadLettering(TimerTarget):
 
         The count is approximate if a target queue is full, but 0 always means none in flight.
         """
-        backlog = queue.dead_letters
+        backlog = queue.find(DeadLetterBacklog)
         if backlog is None:
             return 0
         waiting = int(backlog.blocked_dead_letters + backlog.postponed_count)
@@ -409,8 +416,8 @@ class DeadLettering(TimerTarget):
         self._is_stopping = True
         is_drained = not self.has_work() and not self._unsynced_entries
         for queue in self._broker.all_queues():
-            if queue.role != REMOTE_LEADER and queue.rules.dead_letter_exchange is not None:
-                queue.ensure_dead_letters().is_draining = True
+            if queue.is_served() and queue.rules.dead_letter_exchange is not None:
+                ensure_dead_letters(queue).is_draining = True
                 self.route_refused(queue)
                 is_drained = is_drained and self.count_in_flight(queue) == 0
         return is_drained
@@ -418,7 +425,7 @@ class DeadLettering(TimerTarget):
     def count_to_delete(self, queue: Queue) -> int:
         """Return the number of dead letters that `queue_deleted` would drop."""
         count = self.unroutable.count_of(queue)
-        if queue.rules.keeps_dead_letters and queue.blocked_dead_letters() > 0:
+        if queue.rules.keeps_dead_letters and blocked_dead_letters(queue) > 0:
             letters = self._all_blocked()
             count += len({each.pending for each in letters if each.pending.queue is queue})
         return count
@@ -426,7 +433,7 @@ class DeadLettering(TimerTarget):
     def awaited_targets(self, queue: Queue) -> dict[QueueEntry, list[str] | None]:
         """Map a queue's blocked dead letters to their targets, or to None if one has its copy."""
         found: dict[QueueEntry, list[str] | None] = {}
-        for letter in self._all_blocked() if queue.blocked_dead_letters() > 0 else []:
+        for letter in self._all_blocked() if blocked_dead_letters(queue) > 0 else []:
             pending = letter.pending
             if pending.queue is queue:
                 names = [*(found.get(pending.entry) or []), letter.target.name]
@@ -445,10 +452,10 @@ class DeadLettering(TimerTarget):
         return len(entries)
 
     def _take_waiting(self, queue: Queue) -> list[QueueEntry]:
-        if queue.dead_letters is None:
+        if (backlog := queue.find(DeadLetterBacklog)) is None:
             return []
         # The next leader would make the postponed dead letters ready again.
-        queue.dead_letters.schedule_postponed()
+        backlog.schedule_postponed()
         entries = self.unroutable.take_all(queue)
         taken: dict[PendingDeadLetter, bool] = {}
         for letter in self._take_blocked(queue):
@@ -501,7 +508,7 @@ class DeadLettering(TimerTarget):
 
         They need not pass the barrier, because the next leader does not have them.
         """
-        backlog = queue.dead_letters
+        backlog = queue.find(DeadLetterBacklog)
         if backlog is not None:
             for entry in backlog.take_refused():
                 backlog.mark_routed(entry)
@@ -522,8 +529,8 @@ class DeadLettering(TimerTarget):
         """
         entries: list[QueueEntry] = []
         inbox = self._broker.context.dead_letters
-        if queue.dead_letters is not None:
-            queue.dead_letters.schedule_postponed()
+        if (backlog := queue.find(DeadLetterBacklog)) is not None:
+            backlog.schedule_postponed()
         kept: list[DiscardBatch] = []
         for discard in inbox.batches:
             if discard.queue is queue:
@@ -548,7 +555,7 @@ class DeadLettering(TimerTarget):
             self._fan_out = None
             entries.append(fan_out.pending.entry)
             self._forget_sent(fan_out.pending)
-        entries.extend(queue.loading_dead_letters())
+        entries.extend([entry for each in loading_dead_letters(queue) for entry in each])
         entries.extend(self.unroutable.take_all(queue))
         self._unsaved_queues.pop(queue.id, None)
         # An entry appears once per target, so remove duplicates.
@@ -626,12 +633,12 @@ class DeadLettering(TimerTarget):
         A stop may remove a transient exchange or target. Those letters would then be dropped as
         unroutable, so they become ready again instead.
         """
-        if self.unroutable.count_of(queue) > 0 or queue.blocked_dead_letters() > 0:
+        if self.unroutable.count_of(queue) > 0 or blocked_dead_letters(queue) > 0:
             self._unsaved_queues[queue.id] = queue
         if queue.id in self._unsaved_queues:
             self._save_checkpoints(queue)
             self._unsaved_queues.pop(queue.id, None)
-        if queue.blocked_dead_letters() == 0 or queue.vhost is None:
+        if blocked_dead_letters(queue) == 0 or queue.vhost is None:
             return
         exchanges = self._broker.vhosts[queue.vhost.name].exchanges
         exchange = exchanges.get(queue.rules.dead_letter_exchange or "")
@@ -646,7 +653,7 @@ class DeadLettering(TimerTarget):
 
     def _new_checkpoint(self, queue: Queue, is_final: bool) -> DeadLetterCheckpoint:
         """Return a checkpoint of a queue's restored and unroutable dead letters."""
-        backlog = queue.ensure_dead_letters()
+        backlog = ensure_dead_letters(queue)
         record = b""
         if backlog.restored is not None:
             backlog.restored.prune(queue)
@@ -689,7 +696,7 @@ class DeadLettering(TimerTarget):
             return self._send_delayed(queue, pending.entry.message, pending)
         attempts = attempts_of(queue, pending.entry, reason)
         letter = self._build(queue, pending.entry.message, reason, attempts)
-        restored = queue.ensure_dead_letters().restored
+        restored = ensure_dead_letters(queue).restored
         if letter is None:
             was_kept = restored is not None and bool(restored.values_of(DIED, pending.entry))
             if was_kept and not queue.deleted:
@@ -870,11 +877,7 @@ class DeadLettering(TimerTarget):
     def _needs_grant(self, target: Queue) -> bool:
         """Return whether the target's remote leader must grant capacity for dead letters."""
         rules = target.rules
-        return (
-            target.role == REMOTE_LEADER
-            and rules.may_refuse()
-            and not rules.dead_letters_refusals()
-        )
+        return not target.is_served() and rules.may_refuse() and not rules.dead_letters_refusals()
 
     def _is_under_replicated(self, target: Queue) -> bool:
         """Return whether some node can lead the queue but too few of its replicas are in sync."""
@@ -898,7 +901,7 @@ class DeadLettering(TimerTarget):
             return letter.must_arrive() or (gate is not None and gate.is_full(target))
         if (
             cluster is not None
-            and target.role != SOLE_REPLICA
+            and not target.is_sole_replica()
             and not cluster.can_have_leader(target)
             # The cluster buffers a letter that cannot wait in its source for a silent node.
             and (letter.may_wait or not (target.durable and cluster.awaits_leader(target)))
@@ -925,7 +928,7 @@ class DeadLettering(TimerTarget):
             and (entry.is_from_earlier_term() or (is_flagged and inherits_flag))
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
-        if target.role != SOLE_REPLICA:
+        if not target.is_sole_replica():
             key = (id(message), int(target.id))
             self._sent_letters[key] = letter
             pending.sent_letter_keys.append(key)
@@ -936,7 +939,7 @@ class DeadLettering(TimerTarget):
             pending.served.append(target)
             if self._is_under_replicated(target):
                 self.on_under_replicated(message, target)
-        if may_be_duplicate and target.role == SOLE_REPLICA:
+        if may_be_duplicate and target.is_sole_replica():
             target.mark_redelivered(message)
         return position
 
@@ -947,7 +950,7 @@ class DeadLettering(TimerTarget):
         settlement is never written to disk before the copies are.
         """
         pending.position = max(pending.position, position)
-        backlog = pending.queue.dead_letters
+        backlog = pending.queue.find(DeadLetterBacklog)
         if backlog is not None:
             backlog.copies_position = max(backlog.copies_position, position)
         pending.copies_pending -= 1
@@ -970,7 +973,7 @@ class DeadLettering(TimerTarget):
         """
         self._forget_sent(pending)
         if pending.must_be_kept():
-            pending.queue.ensure_dead_letters().route([pending.entry], pending.reason)
+            ensure_dead_letters(pending.queue).route([pending.entry], pending.reason)
             return
         line = pending.entry.line
         if line.traced is not None:
@@ -1043,16 +1046,16 @@ class DeadLettering(TimerTarget):
 
     def _begin_waiting(self, pending: PendingDeadLetter) -> None:
         queue = pending.queue
-        if queue.groups is not None:
+        for waiting in queue.waiting_lists():
             # Release the entry's slot in its message group. Otherwise the dead letter could wait
             # forever, if the target is full of messages that are blocked behind this entry.
-            queue.groups.free_slot(pending.entry)
+            waiting.set_aside(pending.entry)
         self._request_checkpoint(queue)
 
     def _block(self, letter: OutgoingLetter) -> None:
         queue = letter.pending.queue
         self._begin_waiting(letter.pending)
-        queue.ensure_dead_letters().block(letter.message)
+        ensure_dead_letters(queue).block(letter.message)
         self._last_sequence += 1
         letter.sequence = self._last_sequence
         self._add_blocked(letter)
@@ -1094,7 +1097,7 @@ class DeadLettering(TimerTarget):
             allowed = -1
             done = 0
             for letter in letters:
-                if letter.pending.queue.is_draining_dead_letters():
+                if is_draining(letter.pending.queue):
                     break
                 if not target.deleted and (
                     (under_replicated and self._awaits_replicas(letter)) or self._refuses(letter)
@@ -1165,7 +1168,7 @@ class DeadLettering(TimerTarget):
 
     def _unblock(self, letter: OutgoingLetter) -> None:
         queue = letter.pending.queue
-        queue.ensure_dead_letters().unblock(letter.message)
+        ensure_dead_letters(queue).unblock(letter.message)
         self._request_checkpoint(queue)
 
 

@@ -16,10 +16,12 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.queues.dead_letters.backlog import ensure_dead_letters
 from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
 from amqbroker.queues.discard import DEAD_LETTER_COST
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.waiting_messages import WaitingMessages
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -87,7 +89,7 @@ class KeptLetters(WaitingMessages):
     """The unroutable dead letters of one queue."""
 
     def __init__(self, queue: Queue, vhost: VirtualHost) -> None:
-        super().__init__()
+        super().__init__(DEAD_LETTERING)
         self.queue = queue
         self.vhost = vhost
         # Whether a route may have changed since the latest sweep began.
@@ -125,7 +127,7 @@ class KeptLetters(WaitingMessages):
         queue = self.queue
         if not self.is_sweeping():
             return self.needs_sweep and queue.context.now >= self.paused_until
-        backlog = queue.ensure_dead_letters()
+        backlog = ensure_dead_letters(queue)
         slice_size = queue.context.budget.share(DEAD_LETTER_COST)
         is_busy = backlog.loader is not None or backlog.unrouted_count >= slice_size
         return not is_busy and not queue.is_suspended
@@ -152,7 +154,7 @@ class KeptLetters(WaitingMessages):
             )
 
     def _retry_slice(self, count: i64) -> None:
-        backlog = self.queue.ensure_dead_letters()
+        backlog = ensure_dead_letters(self.queue)
         for _ in range(count):
             entry = self.entries.first_from(self._line_id, self._index)
             if entry is None:
@@ -200,7 +202,7 @@ class UnroutableLetters(TimerTarget):
             assert isinstance(vhost, VirtualHost), queue.name
             kept = self.by_queue[queue.id] = KeptLetters(queue, vhost)
             queue.context.holders.add(kept)
-            queue.ensure_dead_letters().unroutable = kept
+            ensure_dead_letters(queue).unroutable = kept
             self._versions.setdefault(vhost, int(vhost.routing_version))
         kept.keep(entry, route)
 
@@ -228,7 +230,7 @@ class UnroutableLetters(TimerTarget):
         if kept is not None:
             self._active.pop(queue.id, None)
             queue.context.holders.remove(kept)
-            queue.ensure_dead_letters().unroutable = None
+            ensure_dead_letters(queue).unroutable = None
         return kept
 
     def request_sweep(self, queue: Queue) -> None:

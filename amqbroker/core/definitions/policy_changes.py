@@ -20,6 +20,7 @@ from amqbroker.core.definitions.settings_changes import record_priorities
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import Policies, Policy
+from amqbroker.queues.waiting.retries import retries_of
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,
@@ -166,8 +167,8 @@ class PolicyChange(Job):
                 if each is not None and each.fits_partly(queue.type):
                     # The finding about an ignored policy may begin or end.
                     queue.touch()
-            if queue.retries is not None and queue.retries.is_ignoring_backoff:
-                queue.retries.backoff_changed(rules.backoff, rules.backoff)
+            if (retries := retries_of(queue)) is not None and retries.is_ignoring_backoff:
+                retries.backoff_changed(rules.backoff, rules.backoff)
             return
         if self._is_operator_policy:
             changed = Rules(queue.arguments, rules.policy, effective)

@@ -14,7 +14,10 @@ from mypy_extensions import i64
 
 from amqbroker.queues.held_messages import HeldMessage
 from amqbroker.queues.rates.delivery_rate import WHOLE_QUEUE
+from amqbroker.queues.rates.queue_rate import rate_limit_of
 from amqbroker.queues.record import QueueRecord
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.retries import ensure_retries
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -65,14 +68,14 @@ class CarryOver:
     def restore(self, entries: dict[tuple[int, int], QueueEntry]) -> None:
         """Take the tokens again, and delay those of the record's messages that are in `entries`."""
         queue = self._queue
-        group_limit = None if queue.groups is None else queue.groups.rate_limit
+        group_limit = None if (groups := queue.find(MessageGroups)) is None else groups.rate_limit
         for key, missing in self._buckets:
-            limit = queue.rate_limit if key == WHOLE_QUEUE else group_limit
+            limit = rate_limit_of(queue) if key == WHOLE_QUEUE else group_limit
             if limit is not None:
                 limit.restore(key, missing, float(self._elapsed_ms) / 1000)
         if not self.delays:
             return
-        retries = queue.ensure_retries()
+        retries = ensure_retries(queue)
         for held in self.delays:
             entry = held.take_from(entries)
             if entry is not None:

@@ -17,6 +17,7 @@ from amqbroker.core.recovery.restore_messages import restore_messages
 from amqbroker.core.recovery.startup_damage import report_unreplicated_queues
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.queue import Queue
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import local_key, write_local_record
@@ -72,8 +73,8 @@ def drop_orphans(broker: Broker) -> None:
     if has_orphans(broker):
         for queue in broker.all_queues():
             # A policy may have switched deduplication on after the queue was created.
-            if queue.deduplication is not None and -queue.id in orphans:
-                queue.deduplication.restore(orphans[-queue.id])
+            if (cache := deduplication_of(queue)) is not None and -queue.id in orphans:
+                cache.restore(orphans[-queue.id])
         orphans.clear()
         write_local_record(journal, ORPHANS_RECORD, None)
         # The orphans have kept compaction from replacing the damaged files.

@@ -172,5 +172,4 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
     vhost.index_route(queue)
     queue.vhost = vhost
     broker.context.census.add(queue)
-    broker.start_expiry(vhost, queue)
     return queue

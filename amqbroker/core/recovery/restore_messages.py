@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
-from amqbroker.core.serving import begin_serving
+from amqbroker.core.serving import load_serving
 from amqbroker.message import Entry
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import trust_stored_deadline
 from amqbroker.queues.line import Line
@@ -14,6 +15,7 @@ from amqbroker.queues.replication.horizon import restore_horizon
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
+from amqbroker.queues.streams.stream import stream_of
 
 
 def restore_messages(
@@ -36,7 +38,7 @@ def restore_messages(
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
         if line.log is not None:
             line.next_index = line.offered_index = line.doubtful_until = line.log.next_index
-        if queue.stream is None:
+        if (stream := stream_of(queue)) is None:
             restore_horizon(line, entries, has_crashed=not (was_clean or may_have_lost_messages))
             trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)
             held = [each.key[1] for each in carry_over.delays if each.key[0] == line.id]
@@ -45,20 +47,20 @@ def restore_messages(
         else:
             # Another replica supplies the lost messages, so their offsets must not be skipped.
             must_skip = may_have_lost_messages and not has_other_source(queue)
-            queue.stream.recover(entries, must_skip, was_clean=was_clean)
+            stream.recover(entries, must_skip, was_clean=was_clean)
             if is_restored and not has_other_source(queue):
-                queue.stream.skip_used_offsets()
-            queue.stream.is_restored = is_restored
+                stream.skip_used_offsets()
+            stream.is_restored = is_restored
         if queue.needs_message_checks:
             queue.wake()
     if queue.placement is None:
         is_planned = was_clean and not may_have_lost_messages
-        begin_serving(queue, len(delayed), is_planned=is_planned, is_paced=False)
+        load_serving(queue, len(delayed), is_planned=is_planned, is_paced=False)
         carry_over.restore(delayed)
     else:
         open_ledger(queue, held_count(queue))
-    if queue.deduplication is not None:
-        queue.deduplication.restore(messages.pop(-queue.id, []))
+    if (cache := deduplication_of(queue)) is not None:
+        cache.restore(messages.pop(-queue.id, []))
 
 
 def _latest_deadline(line: Line, entries: list[QueueEntry]) -> int:

@@ -7,7 +7,6 @@ from typing import Final
 from amqbroker.core.broker import Broker
 from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.runtime import log
 from amqbroker.store.format.segment_file import SEGMENTS_DIRECTORY
 from amqbroker.store.recovery.replay import Recovered
@@ -56,7 +55,7 @@ def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool
         return
     names: list[str] = []
     for queue in broker.all_queues():
-        is_local = queue.line.log is not None and queue.role != REMOTE_LEADER
+        is_local = queue.line.log is not None and queue.is_served()
         if is_local and not has_other_source(queue) and queue.id not in reported:
             reported.add(queue.id)
             names.append(f"'{queue.name}'")

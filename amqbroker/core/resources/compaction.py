@@ -149,12 +149,10 @@ class EntrySearch(Job):
             visits = 0
             for line in queue.lines():
                 visits += self._visit_line(line)
-            if queue.deduplication is not None:
-                visits += self._collect(queue.deduplication.entries())
             yield visits
-            if queue.dead_letters is not None and queue.dead_letters.loader is not None:
-                for letters in queue.dead_letters.loader.slices():
-                    yield self._collect(letters)
+            for feature in queue.context.features.all if queue.has_parts() else []:
+                for unlisted in feature.unlisted_entries(queue):
+                    yield self._collect(unlisted)
         yield self._collect(broker.dead_letters.entries())
         for holder in broker.holders():
             yield 0

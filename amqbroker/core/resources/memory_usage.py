@@ -14,6 +14,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.names import queue_resource
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
+from amqbroker.queues.deduplication.cache import deduplication_of
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -142,8 +143,8 @@ def _add_shared_usage(broker: Broker, usage: MemoryUsage) -> None:
     usage.buffers += broker.journal.encoded_bytes()
     usage.queues = broker.context.census.queue_bytes
     for queue in broker.context.census.deduplicating:
-        if queue.deduplication is not None and queue.vhost is not None:
-            usage.add_deduplication_ids(queue.deduplication, queue.name, queue.vhost.name)
+        if (cache := deduplication_of(queue)) is not None and queue.vhost is not None:
+            usage.add_deduplication_ids(cache, queue.name, queue.vhost.name)
     for vhost in broker.vhosts.values():
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():

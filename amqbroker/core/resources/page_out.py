@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog, loading_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.memory import SEGMENT_BYTES_MIN, SPILL_WRITES_MAX, HeldIndexes, Memory
 from amqbroker.queues.replication.replica import Replica, sole_owner
@@ -223,9 +224,7 @@ def _candidates(broker: Broker) -> Iterator[tuple[int, int]]:
 
 
 def _may_have_waiting_messages(queue: Queue) -> bool:
-    if queue.retries is not None or queue.groups is not None or queue.schedule is not None:
-        return True
-    return queue.skipped is not None or queue.dead_letters is not None
+    return len(queue.waiting_lists()) > 0 or queue.find(DeadLetterBacklog) is not None
 
 
 def _batch_bytes(memory: Memory) -> i64:
@@ -401,8 +400,7 @@ class LazyHeldIndexes(HeldIndexes):
         for entry in self._broker.dead_letters.entries():
             by_line.setdefault(int(entry.line.id), []).append(int(entry.index))
         for queue in self._broker.all_queues():
-            if queue.dead_letters is not None and queue.dead_letters.loader is not None:
-                _add_loaded_indexes(by_line, queue.dead_letters.loader.slices())
+            _add_loaded_indexes(by_line, iter(loading_dead_letters(queue)))
         _add_loaded_indexes(by_line, _all_slices(self._holders))
         return by_line
 

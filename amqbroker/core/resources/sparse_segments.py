@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import WRITTEN, Entry
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
+from amqbroker.queues.due_times import has_due_times
 from amqbroker.queues.paging.memory import READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.runtime.scheduler import Budget, Job
 from amqbroker.runtime.timers import TimerTarget
@@ -56,7 +58,7 @@ def _is_sparse(segment: Segment, outbox: SegmentOutbox) -> bool:
 
 def _is_replaceable(line: Line, segment: Segment) -> bool:
     """Return whether a segment is intact and written, and has no ready or transient message."""
-    log, dead_letters = line.log, line.queue.dead_letters
+    log, dead_letters = line.log, line.queue.find(DeadLetterBacklog)
     return (
         log is not None
         and log.backlog.segment_of(segment.first) is segment
@@ -98,7 +100,9 @@ class SparseSegments(Job):
             self._queues = [
                 each
                 for each in broker.all_queues()
-                if each.schedule is not None or each.rules.backoff is not None
+                if each.rules.schedule_header
+                or each.rules.backoff is not None
+                or has_due_times(each)
             ]
             self._sparse_before, self._sparse = self._sparse, set()
         while budget.take_one():

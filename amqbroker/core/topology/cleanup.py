@@ -19,7 +19,7 @@ from mypy_extensions import i64
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.sorted_entries import SortedEntries
-from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.state_names import DEAD_LETTERING, READY
 from amqbroker.queues.states import count_in
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.statistics.reasons import Reason
@@ -53,7 +53,7 @@ class DroppedMessages(WaitingMessages):
     """Messages that have left their queue, but whose memory and storage are not released yet."""
 
     def __init__(self, entries: SortedEntries, reason: Reason) -> None:
-        super().__init__()
+        super().__init__(READY)
         self.entries = entries
         self._reason = reason
 
@@ -168,18 +168,7 @@ class DeletedQueues(Job):
         if self._no_queue is None:
             self._no_queue = Queue(context, 0, "", False, False, 0, {})
             self._no_queue.delete()
-        # Code that still has the queue finds it empty.
-        queue.line = Line(self._no_queue, queue.id, context.memory)
-        queue.priority_lines = None
-        queue.dead_letters = None
-        queue.deduplication = None
-        queue.groups = None
-        queue.pruner = None
-        queue.replicator = None
-        queue.schedule = None
-        queue.stream = None
-        queue.watermark = None
-        queue.needs_message_checks = queue.is_closed
+        queue.dismantle(Line(self._no_queue, queue.id, context.memory))
 
 
 @final
@@ -230,8 +219,6 @@ class Cleanup:
             if entries.count > 0:
                 ReleaseJob(broker, DroppedMessages(entries, reason)).schedule()
         record(queue, reason, count)
-        if queue.pruner is not None:
-            queue.pruner.clear_surplus()
         queue.wake()
         return count
 

@@ -19,7 +19,6 @@ from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
 from amqbroker.queues.delayed_exchange.delays import round_delay, with_jitter_margin
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -87,7 +86,8 @@ def add_shared_delay_queue(
     """Register a cluster-wide delay queue, and return the journal position to wait for."""
     cluster = broker.cluster
     assert cluster is not None, queue.name
-    queue.role = SOLE_REPLICA if queue.leader == cluster.node_id else REMOTE_LEADER
+    if queue.leader != cluster.node_id:
+        queue.cancel_serving()
     broker.queues_by_id[queue.id] = queue
     vhost.add_delay_queue(queue)
     position = _persist(broker, vhost, queue)

@@ -30,9 +30,8 @@ from amqbroker.core.topology.checks import (
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Exchange, Table
+from amqbroker.queues.emptiness import is_empty
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.states import is_empty
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -120,7 +119,7 @@ def is_exchange_in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
 def check_partitions_are_empty(vhost: VirtualHost, exchange: Exchange) -> None:
     """Raise 406 if a partition that this node leads has messages."""
     for queue in partitions_of(vhost, exchange):
-        if queue.role != REMOTE_LEADER and not is_empty(queue):
+        if queue.is_served() and not is_empty(queue):
             raise nonempty_partition_error(vhost.name, exchange.name, queue.name)
 
 

@@ -57,7 +57,6 @@ from amqbroker.management.policy_settings import (
     is_only_for_user_policies,
 )
 from amqbroker.queue_options import ALL_TYPES, CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import MISSPELLING_SIMILARITY
 from amqbroker.queues.rules.policies import ALL, APPLY_TO, EXCHANGES, Policies, Policy
 from amqbroker.queues.states import held_count
@@ -465,7 +464,7 @@ class AccessChecker:
             after = _policies_of(self._plan.vhost(vhost), operator)
             for queue in list(existing.queues.values()):
                 yield None
-                if queue.role != REMOTE_LEADER and held_count(queue) == 0:
+                if queue.is_served() and held_count(queue) == 0:
                     continue
                 old, new = (each.for_queue(queue.name, queue.type) for each in (before, after))
                 if new is None or new.known_keys.isdisjoint(RETENTION_OPTIONS):

@@ -17,7 +17,6 @@ from amqbroker.management.findings.samples import sampled_problems
 from amqbroker.management.findings.summary import Finding, add_up, merge_key
 from amqbroker.queues.frameworks import GENERATED_NAME
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.drops import Drops, DropSeries
 from amqbroker.queues.statistics.ledger import is_for_one_client
@@ -133,7 +132,7 @@ class ExtendedFindings:
             yield None
         for vhost, queue in chosen:
             size = min(SAMPLE_SIZE_MAX, SAMPLED_MESSAGES_MAX // len(chosen))
-            is_served = not queue.deleted and queue.role != REMOTE_LEADER
+            is_served = not queue.deleted and queue.is_served()
             for (kind, *values), is_note in sampled_problems(queue, size) if is_served else ():
                 grouped = is_for_one_client(queue)
                 self._add([kind, vhost, queue.name, *values], is_note=is_note, grouped=grouped)

@@ -7,6 +7,9 @@ from typing import Final
 from amqbroker.management.findings.kinds import PAUSED
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rates.queue_rate import rate_limit_of
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.retries import retries_of
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 
 NAME_IN_USE: Final = "another consumer with the same name is active"
@@ -27,13 +30,13 @@ def idle_reason(consumer: Consumer) -> str:
         return "a segment file fails authentication: see the log"
     if consumers.is_single_active and consumers.active_consumer is not consumer:
         return "another consumer is the single active consumer"
-    if queue.retries is not None and queue.retries.is_full:
+    if (retries := retries_of(queue)) is not None and retries.is_full:
         return "too many messages are waiting for a retry"
     if queue.is_suspended:
         return "the dead-letter queue is full"
     if reason := _flow_control_reason(consumer):
         return reason
-    groups = queue.groups
+    groups = queue.find(MessageGroups)
     if groups is not None and groups.blocked_count == queue.ready_count():
         return rate_limit_reason(queue) or "all ready messages are blocked by their groups"
     if reason := stall_reason(queue) or queue_rate_reason(queue):
@@ -45,7 +48,7 @@ def idle_reason(consumer: Consumer) -> str:
 
 def stall_reason(queue: Queue) -> str:
     """Return that a limit on blocked messages holds up all groups, or "" if it does not."""
-    groups = queue.groups
+    groups = queue.find(MessageGroups)
     if groups is None or not groups.is_stalled:
         return ""
     reason = "too many messages are blocked, which stalls all groups"
@@ -54,14 +57,14 @@ def stall_reason(queue: Queue) -> str:
 
 def rate_limit_reason(queue: Queue) -> str:
     """Return which rate limit holds back the queue's oldest message, or "" if none does."""
-    if queue.groups is not None and queue.groups.is_oldest_throttled():
+    if (groups := queue.find(MessageGroups)) is not None and groups.is_oldest_throttled():
         return group_rate_reason(queue)
     return queue_rate_reason(queue)
 
 
 def queue_rate_reason(queue: Queue) -> str:
     """Return that the rate limit of the whole queue holds messages back, or "" if it does not."""
-    limit = queue.rate_limit
+    limit = rate_limit_of(queue)
     if limit is None or not limit.holds_back():
         return ""
     return f"the rate limit of {limit.rate.text} is reached"

@@ -19,7 +19,6 @@ from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX, NO_D
 from amqbroker.management.findings.queue_problems import Problem, depends_on_time, problems_of
 from amqbroker.management.findings.queue_purposes import drops_on_purpose
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics.drops import DropSeries, is_limit
 from amqbroker.queues.statistics.watch_lists import WatchList, count_of
 
@@ -53,7 +52,7 @@ class Findings:
     def inspect(self, queue: Queue) -> None:
         """Judge one queue, and file it under its problems."""
         watched = self._watched
-        if queue.deleted or queue.role == REMOTE_LEADER or queue.vhost is None:
+        if queue.deleted or not queue.is_served() or queue.vhost is None:
             watched.forget(queue)
             return
         problems, vhost = self._problems_of(queue), queue.vhost.name
@@ -101,7 +100,7 @@ class Findings:
 
     def rows_of(self, queue: Queue, wanted: Collection[str]) -> list[Row]:
         """Return one queue's findings of the wanted kinds, with their summary rows."""
-        if queue.role == REMOTE_LEADER or queue.vhost is None:
+        if not queue.is_served() or queue.vhost is None:
             return []
         found: list[Row] = []
         for each in self._problems_of(queue):

@@ -13,13 +13,16 @@ from amqbroker.management.findings.queue_problems import (
     Problem,
 )
 from amqbroker.management.findings.queue_purposes import DELAYS, REPLIES, WORK, purpose_of
-from amqbroker.queues.diagnosis.failures import REPEATS_MIN
+from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
+from amqbroker.queues.diagnosis.failures import REPEATS_MIN, Failures
+from amqbroker.queues.diagnosis.holds import Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import oldest_age_s, oldest_ready_s
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.waiting.groups import MessageGroups
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.wire.properties import expiration_ms, priority_of
 
@@ -31,7 +34,7 @@ HELD_MESSAGES_MIN: Final = 20
 
 def sampled_problems(queue: Queue, size: int) -> Iterator[tuple[Problem, bool]]:
     """Yield the problems of the next `size` messages and the newest, and whether each is a note."""
-    if (held := int(queue.blocked_dead_letters())) and not queue.rules.keeps_dead_letters:
+    if (held := int(blocked_dead_letters(queue))) and not queue.rules.keeps_dead_letters:
         # queue_problems.py reports the others, which raise an alert.
         age_s = oldest_age_s(queue, DEAD_LETTERING)
         yield Problem(kinds.HELD_DEAD_LETTERS, held, 0.0, age_s, kinds.FULL_TARGET_REASON), False
@@ -62,12 +65,13 @@ def _consumer_problems(queue: Queue, size: int) -> Iterator[Problem]:
     traffic, totals = queue.traffic, queue.ledger.totals()
     has_settled = any(totals.get(reason.name) for reason in reasons.REMOVALS)
     has_redelivered = traffic.redelivered > 0 and traffic.delivered > queue.unacked_count
-    suspect = None if queue.failures is None else queue.failures.suspect
+    suspect = None if (failures := queue.find(Failures)) is None else failures.suspect
     is_poison = suspect is not None and suspect.count >= REPEATS_MIN
     if has_redelivered and not (has_settled or is_poison) and not _holds_timed_task(queue, size):
         yield Problem(kinds.NEVER_ACKNOWLEDGED, int(traffic.redelivered))
-    consumers, hold = queue.consumers.all[:size], queue.holds and queue.holds.longest
-    is_shared = queue.groups is None and not queue.consumers.is_single_active
+    holds = queue.find(Holds)
+    consumers, hold = queue.consumers.all[:size], holds and holds.longest
+    is_shared = queue.find(MessageGroups) is None and not queue.consumers.is_single_active
     if hold and is_shared and queue.context.now - hold.since >= GROWING_WAIT_MIN_S:
         busiest = max(consumers, key=lambda each: each.unacked, default=None)
         has_idle = any(each.unacked == 0 and not each.is_standby for each in consumers)

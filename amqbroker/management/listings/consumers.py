@@ -25,7 +25,6 @@ from amqbroker.management.listings.pids import consumer_pid
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.queue import Queue, QueueHost
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.consume.ack_timeouts import timeout_ms
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.registry import registry_of
@@ -103,7 +102,7 @@ def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerIt
 
 
 def _consumers_of(vhost: VirtualHost, queue: Queue) -> list[ConsumerItem]:
-    if queue.deleted or queue.role == REMOTE_LEADER:
+    if queue.deleted or not queue.is_served():
         return []
     return [ConsumerItem(vhost, consumer) for consumer in queue.consumers.all]
 
@@ -126,7 +125,7 @@ def _consumers_of_channel(
         if len(vhosts) == len(broker.vhosts) or channel.vhost in vhosts:
             for consumer in sorted(channel.consumers.values(), key=attrgetter("queue.id")):
                 queue = consumer.queue
-                is_served = not queue.deleted and queue.role != REMOTE_LEADER
+                is_served = not queue.deleted and queue.is_served()
                 if is_served and consumer in queue.consumers.all:
                     yield ConsumerItem(channel.vhost, consumer)
 

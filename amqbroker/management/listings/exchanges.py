@@ -24,7 +24,6 @@ from amqbroker.management.listings.statistics import (
 )
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 # Matches the keys that `quote` would leave as they are.
 _URL_SAFE: Final = re.compile(r"[\w.-]*", re.ASCII)
@@ -89,7 +88,7 @@ EXCHANGES: Final[ListingSpec[ExchangeItem]] = ListingSpec(
             lambda item: sum(
                 queue.waiting_count()
                 for queue in item.vhost.delay_queues_of(item.exchange)
-                if queue.role != REMOTE_LEADER
+                if queue.is_served()
             ),
         ),
         Column(

@@ -26,13 +26,15 @@ from amqbroker.management.listings.statistics import (
 from amqbroker.management.values import table_to_json
 from amqbroker.queues import states
 from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.queues.rules.policies import effective_definition
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.statistics.figures import memory_of
 from amqbroker.queues.statistics.name_index import properties_of
+from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.waiting.schedule import Schedule
 
 # The number of samples per queue in a listing: five minutes of history.
 LISTED_SAMPLE_COUNT: Final = 60
@@ -104,7 +106,7 @@ class QueueItem:
     @property
     def state(self) -> str:
         """One of `running`, `paused` and `down`."""
-        if self.queue.role == REMOTE_LEADER:
+        if not self.queue.is_served():
             return "down"
         return "paused" if self.queue.consumers.is_paused else "running"
 
@@ -128,7 +130,7 @@ class QueueItem:
 
     @property
     def unreadable_times(self) -> int:
-        schedule = self.queue.schedule
+        schedule = self.queue.find(Schedule)
         return 0 if schedule is None else int(schedule.unreadable_count)
 
     @property
@@ -171,7 +173,7 @@ class QueueItem:
 
     @property
     def deduplicated(self) -> int:
-        cache = self.queue.deduplication
+        cache = deduplication_of(self.queue)
         return 0 if cache is None else int(cache.dropped_count)
 
     @property
@@ -182,22 +184,22 @@ class QueueItem:
 
     @property
     def first_offset(self) -> object:
-        stream = self.queue.stream
+        stream = stream_of(self.queue)
         return None if stream is None else stream.first_offset()
 
     @property
     def last_offset(self) -> object:
-        stream = self.queue.stream
+        stream = stream_of(self.queue)
         return None if stream is None else stream.last_offset()
 
     @property
     def segments(self) -> object:
-        stream = self.queue.stream
+        stream = stream_of(self.queue)
         return None if stream is None else len(stream.storage.segments())
 
     @property
     def overtaken(self) -> object:
-        stream = self.queue.stream
+        stream = stream_of(self.queue)
         return None if stream is None else int(stream.cursors.overtaken_count)
 
     # Consumers.
@@ -318,9 +320,9 @@ def likeness_of(item: QueueItem) -> object:
         states.held_count(queue) > 0
         or queue.traffic.history.has_changed_since(queue.context.sample_number)
         or queue.type.has_offsets
-        or queue.deduplication is not None
+        or deduplication_of(queue) is not None
         or consumers.has_exclusive()
-        or consumers.is_single_active
+        or queue.settings().is_single_active()
     ):
         return None
     return (

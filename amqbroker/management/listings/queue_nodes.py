@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 
 def leader_of(broker: Broker, queue: Queue) -> str:
     """Return the name of the node that leads the queue."""
-    if broker.cluster is None or queue.role != REMOTE_LEADER:
+    if broker.cluster is None or queue.is_served():
         return broker.name
     return broker.cluster.name_of(queue.leader)
 

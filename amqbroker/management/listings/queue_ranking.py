@@ -9,13 +9,12 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.listings.queue_item import QueueItem
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics.figures import FIGURES
 
 
 def is_ranked(queue: Queue) -> bool:
     """Return whether this node knows the queue's values."""
-    return not (queue.deleted or queue.is_delay_queue or queue.role == REMOTE_LEADER)
+    return not (queue.deleted or queue.is_delay_queue or not queue.is_served())
 
 
 @final

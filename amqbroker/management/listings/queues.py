@@ -14,7 +14,6 @@ from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
 from amqbroker.management.listings.queue_item import QueueItem, likeness_of
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
@@ -33,7 +32,7 @@ def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Itera
 
 def _is_reported_here(broker: Broker, queue: Queue) -> bool:
     """Return whether this node lists the queue, which is normally the job of its leader."""
-    return queue.role != REMOTE_LEADER or _stands_in_for(broker, queue.leader)
+    return queue.is_served() or _stands_in_for(broker, queue.leader)
 
 
 def all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]]:
@@ -57,7 +56,7 @@ def rows_of_down_queues(broker: Broker, columns: list[str]) -> Iterator[dict[str
     leaders = broker.context.census.remote_leaders()
     if any(_stands_in_for(broker, leader) for leader in leaders):
         for vhost, queue in all_queues(list(broker.vhosts.values())):
-            if queue.role == REMOTE_LEADER and _stands_in_for(broker, queue.leader):
+            if not queue.is_served() and _stands_in_for(broker, queue.leader):
                 item = QueueItem(vhost, queue, broker)
                 yield {name: QUEUES.columns[name].getter(item) for name in columns}
             else:

@@ -16,7 +16,6 @@ from amqbroker.management.actions import check_is_leader, find_deletable_queue
 from amqbroker.management.search.collectors import Collector, Match, Position
 from amqbroker.queues.limits.length_limits import excess_under, limited_size, limited_states
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.queues.state_names import DEAD_LETTERING
@@ -81,10 +80,10 @@ def may_discard(queue: Queue, new: Rules) -> bool:
         return retention.has_limits(new) and _limits(new) != _limits(old)
     if gains_expiry(queue, new):
         return True
-    if queue.role != REMOTE_LEADER and held_count(queue) == 0:
+    if queue.is_served() and held_count(queue) == 0:
         return False
     drops_head = new.overflow == DROP_HEAD and new.has_length_limit()
-    if drops_head and queue.role != REMOTE_LEADER:
+    if drops_head and queue.is_served():
         drops_head = any(excess_under(queue, new, is_at_rest=True))
     return (
         (drops_head and _limits(new) != _limits(old))

@@ -19,6 +19,8 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.unacked import Holder
+from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.store.ranges import Ranges
 from amqbroker.transfer.selection import visible_header
 from amqbroker.wire.addresses import split_address
@@ -272,9 +274,10 @@ class RetryNow(Collector):
 
     def _make_ready(self, match: Match) -> bool:
         queue, index = match.line.queue, match.position[1]
+        schedule, retries = queue.find(Schedule), retries_of(queue)
         if match.state == SCHEDULED:
-            return queue.schedule is not None and queue.schedule.release(match.line, index)
-        entry = None if queue.retries is None else queue.retries.take_by_index(match.line.id, index)
+            return schedule is not None and schedule.release(match.line, index)
+        entry = None if retries is None else retries.take_by_index(match.line.id, index)
         if entry is not None:
             queue.make_ready([entry])
         return entry is not None

@@ -19,8 +19,9 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
 from amqbroker.queues.streams.stamps import offset_of
-from amqbroker.queues.waiting.groups import NO_KEY, format_key, key_of
-from amqbroker.queues.waiting.schedule import NEVER
+from amqbroker.queues.waiting.groups import NO_KEY, MessageGroups, format_key, key_of
+from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.waiting.schedule import NEVER, Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.transfer.leases import Leases
 from amqbroker.transfer.moves import Move
@@ -72,7 +73,7 @@ def _why(match: Match) -> str:
         return "waits until a dead-letter queue accepts it"
     if match.state == BLOCKED:
         key = key_of(match.message, queue.rules.group_header)
-        if queue.groups is not None and queue.groups.is_throttled(key):
+        if (groups := queue.find(MessageGroups)) is not None and groups.is_throttled(key):
             return f"waits in group '{format_key(key)}' because {group_rate_reason(queue)}"
         if key == NO_KEY:
             return "waits until each group has had its turn under the rate limit"
@@ -112,12 +113,12 @@ def _due_in_s(broker: Broker, match: Match) -> float | None:
     queue, entry = match.line.queue, match.entry
     if queue.is_delay_queue:
         return _seconds(remaining_delay_ms(match.message, broker.context))
-    if match.state == SCHEDULED and queue.schedule is not None:
-        found = queue.schedule.find(match.line.id, match.position[1])
+    if match.state == SCHEDULED and (schedule := queue.find(Schedule)) is not None:
+        found = schedule.find(match.line.id, match.position[1])
         if found is None or found.due_ms() == NEVER:
             return 0.0
         return _seconds(int(found.due_ms() - broker.context.system_ms()))
-    retries = queue.retries
+    retries = retries_of(queue)
     if match.state != DELAYED or retries is None or entry is None:
         return _until_eta_s(match)
     is_still_delayed = retries.entries.first_from(entry.queue_id, entry.index) is entry

@@ -15,8 +15,9 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import READY, SCHEDULED, STATES, UNACKNOWLEDGED
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.streams.storage import offset_in
-from amqbroker.queues.streams.stream import Stream
+from amqbroker.queues.streams.stream import Stream, stream_of
 from amqbroker.queues.unacked import Holder
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.sampling import unacknowledged_slices
 from amqbroker.store.format.records import FILE_HEADER_BYTES
@@ -34,12 +35,12 @@ class LineSource:
             if state != UNACKNOWLEDGED and states.reported_state(line.queue, state) in wanted
         ]
         # The ready list has the scheduled messages that have not reached its head.
-        has_stubs = line.queue.schedule is not None and line.queue.schedule.stubs.count > 0
+        has_stubs = (schedule := line.queue.find(Schedule)) is not None and schedule.stubs.count > 0
         self._wants_ready_list = READY in self._states or (has_stubs and SCHEDULED in wanted)
 
     def state_of(self, index: int, listed_state: str) -> str:
         """Return the state of a message that is in a list for `listed_state`."""
-        schedule = self.line.queue.schedule
+        schedule = self.line.queue.find(Schedule)
         if listed_state != READY or schedule is None:
             return listed_state
         return READY if schedule.find(self.line.id, index) is None else SCHEDULED
@@ -91,7 +92,7 @@ class LineSource:
         return (self._wants_ready_list and segment.unread > 0) or self._has_scheduled(segment)
 
     def _has_scheduled(self, segment: Segment) -> bool:
-        backlog, schedule = self.line.backlog, self.line.queue.schedule
+        backlog, schedule = self.line.backlog, self.line.queue.find(Schedule)
         if backlog is None or schedule is None or SCHEDULED not in self._states:
             return False
         found = schedule.entries.between(self.line.id, segment.first, segment.last + 1, 1)
@@ -143,7 +144,7 @@ class StreamSource(LineSource):
 
 def source_of(line: Line, wanted: Sequence[str]) -> LineSource:
     """Return the source of a line's messages in the `wanted` states."""
-    stream = line.queue.stream
+    stream = stream_of(line.queue)
     return LineSource(line, wanted) if stream is None else StreamSource(line, wanted, stream)
 
 

@@ -18,13 +18,10 @@ from mypy_extensions import i64
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.dead_letters.headers import has_dead_letter_marker
 from amqbroker.queues.link_ids import may_be_returning
-from amqbroker.wire.properties import HEADERS, find_header, flags_of
+from amqbroker.wire.properties import find_value
 from amqbroker.wire.tables import (
     ARRAY,
-    LENGTH_PREFIXED,
-    SIZES,
     TABLE,
-    VOID,
     checked_value_end,
     decode_checked_table,
     encode_table,
@@ -38,21 +35,6 @@ NO_ID: Final = b""
 _INTEGER_FORMATS: Final = dict(zip(b"bBsuIilL", [f">{code}" for code in "bBhHiIqq"], strict=True))
 _FLOAT_FORMATS: Final = dict(zip(b"fd", (">f", ">d"), strict=True))
 NUMBER_TYPES: Final = bytes([*_INTEGER_FORMATS, *_FLOAT_FORMATS])
-# The encoded size of an empty string, array or table: a type byte and a 32-bit length.
-_EMPTY_VALUE_BYTES: Final = 5
-
-
-def find_value(header: bytes, name: str) -> i64:
-    """Return the offset of a header's value, or -1 if it is missing, null or empty."""
-    offset = find_header(header, name) if flags_of(header) & HEADERS != 0 else -1
-    if offset < 0 or i64(header[offset]) == VOID:
-        return -1
-    is_sized = i64(SIZES[header[offset]]) == LENGTH_PREFIXED
-    return (
-        -1
-        if is_sized and checked_value_end(header, offset) == offset + _EMPTY_VALUE_BYTES
-        else offset
-    )
 
 
 def read_id(header: bytes, names: list[str]) -> bytes:

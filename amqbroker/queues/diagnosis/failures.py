@@ -35,6 +35,15 @@ REPEATS_MIN: Final = 5
 INTERVAL_FACTOR: Final = 3
 
 
+def ensure_failures(queue: Queue) -> Failures:
+    """Return the recent failures of a queue that this node serves, in order to add one."""
+    failures = queue.find(Failures)
+    if failures is None:
+        failures = Failures(queue)
+        queue.served().attach(failures)
+    return failures
+
+
 @final
 class Streak:
     """The failures since most of a queue's messages last succeeded."""
@@ -83,7 +92,7 @@ class Suspect:
 
 @final
 class Failures:
-    """The recent failures of one queue. `queue.failures` is None while there are none."""
+    """The recent failures of one queue. They are attached to it only while there are any."""
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
@@ -155,7 +164,7 @@ class Failures:
         if now >= self.dropped_at + MEMORY_S:
             self.dropped = 0
         if now >= self._latest_at + MEMORY_S:
-            queue.failures = None
+            queue.served().detach(self)
         elif streak is not None and now >= self._period_started_at + PERIOD_S:
             succeeded = queue.traffic.acknowledged - self._acknowledged_before
             if 2 * succeeded > self._newly_failed:

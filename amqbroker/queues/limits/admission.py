@@ -25,13 +25,23 @@ from amqbroker.message import MOVED
 from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.discard import MAXLEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.feature import (
+    ADMITTED,
+    CAPACITY_CHECKED,
+    FROM_LINK,
+    IGNORE_LIMITS,
+    REFUSED,
+    RESENT,
+)
+from amqbroker.queues.limits.length_limits import drops_head, limited_bytes, limited_count
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.state_names import DEAD_LETTERING, SCHEDULED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
-from amqbroker.queues.waiting.schedule import expect_delivery_time, is_scheduled
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.schedule import Schedule, expect_delivery_time, is_scheduled
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -43,23 +53,6 @@ FITS: Final = 0
 FULL: Final = 1
 NEVER: Final = 2
 UNLIMITED: Final = 1 << 62
-# Returned by `enqueue` instead of a journal position when the message is refused.
-REFUSED: Final = -1
-
-# The flags that accompany a message. PUBLISH (cluster/clients/outgoing.py) fixes their values.
-# The queue may have received the message before.
-RESENT: Final = 2
-# The queue's leader must accept the message regardless of its limits, because the message has no
-# publisher that could be told of a refusal. Used for dead letters and delayed messages.
-IGNORE_LIMITS: Final = 8
-# The length limits were already checked for the transaction that contains the message.
-CAPACITY_CHECKED: Final = 64
-# A link publishes the message. It keeps a refused message, and later ones must not overtake that.
-FROM_LINK: Final = 128
-# The publisher holds the message with the same id, so this one is not a duplicate
-# (sessions/publish/republished_jobs.py). Only the queue's leader sets this flag, so it is never
-# sent.
-SUCCESSOR: Final = 256
 
 
 def may_refuse(queue: Queue, message: Message) -> bool:
@@ -82,7 +75,7 @@ def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) 
     rules = queue.rules
     body_bytes: i64 = len(message.body)
     if rules.overflow == DROP_HEAD and not _would_displace(queue, message):
-        if queue.drops_head():
+        if drops_head(queue):
             return FULL if queue.is_closed else FITS
     elif NO_LIMIT < rules.max_length_bytes < body_bytes:
         return NEVER
@@ -99,9 +92,9 @@ def _room(queue: Queue, body_bytes: i64, ahead_count: i64, ahead_bytes: i64) -> 
         ahead_count += queue.scheduled_count()
         ahead_bytes += bytes_in(queue, SCHEDULED)
     if rules.max_length != NO_LIMIT:
-        count = rules.max_length - (max(queue.limited_count() - deliverable, 0) + ahead_count)
+        count = rules.max_length - (max(limited_count(queue) - deliverable, 0) + ahead_count)
     if rules.max_length_bytes != NO_LIMIT:
-        used = max(queue.limited_bytes() - _deliverable_bytes(queue, deliverable), 0) + ahead_bytes
+        used = max(limited_bytes(queue) - _deliverable_bytes(queue, deliverable), 0) + ahead_bytes
         free = rules.max_length_bytes - used
         count = min(count, free // body_bytes if body_bytes > 0 else i64(free >= 0))
     return count
@@ -120,7 +113,7 @@ def room(queue: Queue, body_bytes: i64) -> i64:
     A byte limit allows one if the size is unknown (0). An empty queue also allows one that can
     never fit, so that it is refused instead of awaited.
     """
-    if queue.drops_head():
+    if drops_head(queue):
         return UNLIMITED
     size: i64 = max(body_bytes, 1)
     if queue.rules.max_length_bytes != NO_LIMIT:
@@ -132,10 +125,10 @@ def room(queue: Queue, body_bytes: i64) -> i64:
 
 def release_would_displace(queue: Queue, body_bytes: i64) -> bool:
     """Return whether the queue would drop a message if a delayed one became ready now."""
-    if not queue.drops_head() or _room(queue, body_bytes, 0, 0) > 0:
+    if not drops_head(queue) or _room(queue, body_bytes, 0, 0) > 0:
         return False
     ready = queue.ready_count()
-    is_taken = queue.groups is None and queue.consumer_credit(ready + 1, True) > ready
+    is_taken = queue.find(MessageGroups) is None and queue.consumer_credit(ready + 1, True) > ready
     return queue.is_suspended or not is_taken
 
 
@@ -151,7 +144,7 @@ def all_fit(queue: Queue, messages: list[Message], are_published: bool) -> bool:
     """Return whether the queue would accept all of these publishes or dead letters in sequence."""
     queue.catch_up()
     # Waiting consumers would take the first messages at once, except messages whose group is busy.
-    groups, deliverable = queue.groups, _deliverable_count(queue)
+    groups, deliverable = queue.find(MessageGroups), _deliverable_count(queue)
     blocked: i64 = 0 if groups is None else groups.entries.count
     claimed: dict[bytes, int] = {}
     credit: i64 = 0
@@ -188,7 +181,7 @@ def _deliverable_count(queue: Queue) -> i64:
     count: i64 = 0 if queue.watermark is None else queue.watermark.count
     if queue.consumers.undecided is not None:
         count = queue.ready_count()
-    if count == 0 or queue.is_suspended or queue.groups is not None:
+    if count == 0 or queue.is_suspended or queue.find(MessageGroups) is not None:
         return 0
     return queue.consumer_credit(min(count, queue.ready_count()), True)
 
@@ -203,14 +196,15 @@ def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
     return watermark.body_bytes * deliverable // watermark.count
 
 
-def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
-    """Enqueue a message, applying deduplication, length limits and TTLs. Return the journal
+def enqueue(queue: Queue, message: Message, flags: i64) -> i64:
+    """Enqueue a message, applying the admissions, length limits and TTLs. Return the journal
     position that its confirm must wait for, or REFUSED.
     """
     if queue.is_delay_queue:
         return delays.enqueue(queue, message)
-    if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message, flags):
-        return queue.deduplication.confirm_position()
+    line = queue.line_for(message)
+    if (position := _screen(queue, message, flags)) != ADMITTED:
+        return position
     must_check = queue.is_closed or (flags & CAPACITY_CHECKED == 0 and may_refuse(queue, message))
     is_published = flags & IGNORE_LIMITS == 0
     if must_check and not fits(queue, message, is_published):
@@ -222,19 +216,32 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
     return append(queue, line, message)
 
 
+def enqueue_ignoring_limits(queue: Queue, message: Message) -> i64:
+    """Like `enqueue`, for a message that the length limits must not refuse."""
+    if queue.is_delay_queue:
+        return delays.enqueue(queue, message)
+    position = _screen(queue, message, 0)
+    return append(queue, queue.line_for(message), message) if position == ADMITTED else position
+
+
+def _screen(queue: Queue, message: Message, flags: i64) -> i64:
+    for admission in queue.admissions:
+        if (position := admission.screen(message, flags)) != ADMITTED:
+            return position
+    return ADMITTED
+
+
 def append(queue: Queue, line: Line, message: Message) -> i64:
-    """Append an accepted message with its expiry deadline, and record its deduplication id. Return
-    the journal position at which the message is durable, or 0 if it is not persisted.
+    """Append an accepted message with its expiry deadline, and tell the admissions. Return the
+    journal position at which the message is durable, or 0 if it is not persisted.
     """
-    cache = queue.deduplication
     expect_delivery_time(queue, message)
-    expires_at = deadline_of(queue, message)
-    if cache is None:
-        return _store(queue, line, message, expires_at)
-    message = cache.with_link_id(message)
-    index = line.next_index
+    expires_at, index = deadline_of(queue, message), line.next_index
+    for admission in queue.admissions:
+        message = admission.prepare(message)
     position = _store(queue, line, message, expires_at)
-    cache.record(message, line.id - queue.id, index, expires_at)
+    for admission in queue.admissions:
+        admission.entered(message, line, index, expires_at)
     return position
 
 
@@ -242,8 +249,9 @@ def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
     if queue.stream is not None:
         return queue.stream.append(message)
     position = line.append(message, expires_at)
-    if queue.schedule is not None and (entry := line.ready.last_appended()) is not None:
-        is_held = queue.schedule.arrived(entry)
+    schedule = queue.find(Schedule)
+    if schedule is not None and (entry := line.ready.last_appended()) is not None:
+        is_held = schedule.arrived(entry)
         if is_held and queue.watermark is not None:
             queue.watermark.adjust_count(entry, -1)
     return position

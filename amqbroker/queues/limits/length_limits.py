@@ -3,12 +3,12 @@
 The limits apply to the number and total body size of ready messages, not to unacknowledged ones.
 A new message is enqueued and offered to consumers first. The excess that requeued messages cause is
 dropped before the next delivery. The other overflow modes refuse messages instead (admission.py).
-So does an `at-least-once` queue while too many of its dead letters wait (`Queue.drops_head`).
+So does an `at-least-once` queue while too many of its dead letters wait (`drops_head`).
 
 After a restart, the size of a queue is an estimate until its partly settled segment has been read
 (store/segments/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the
 queue exceeds its limit, and if a requeue caused the excess it delivers nothing
-(`Pruner.surplus_count`). Clients' commands wait for that read (sessions/queue_waits.py).
+(`Surplus`). Clients' commands wait for that read (sessions/queue_waits.py).
 
 A dropped message stays on disk until the message that displaced it is written, so a crash cannot
 lose both.
@@ -18,11 +18,12 @@ Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_drop_head`, `requeue_and_ru
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
 from amqbroker.queues.arrival_order import line_to_drop_from
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.due_times import is_restoring
 from amqbroker.queues.entry import QueueEntry
@@ -32,10 +33,31 @@ from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.waiting.schedule import Schedule, has_workers
+from amqbroker.queues.waiting.skipped import restore_skipped
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
+
+
+def limited_count(queue: Queue) -> i64:
+    """Return the number of messages that count towards the length limits."""
+    schedule = queue.find(Schedule)
+    return queue.ready_count() - (0 if schedule is None else schedule.exemptions.count)
+
+
+def limited_bytes(queue: Queue) -> i64:
+    schedule = queue.find(Schedule)
+    return queue.ready_bytes() - (0 if schedule is None else schedule.exempt_bytes)
+
+
+def drops_head(queue: Queue) -> bool:
+    """Return whether the length limits now drop messages instead of refusing them."""
+    if queue.rules.overflow != DROP_HEAD:
+        return False
+    backlog = queue.find(DeadLetterBacklog)
+    return backlog is None or not backlog.stops_drops()
 
 
 def _committed_count(queue: Queue) -> i64:
@@ -43,12 +65,12 @@ def _committed_count(queue: Queue) -> i64:
     limits.
     """
     watermark = queue.watermark
-    return queue.limited_count() - (0 if watermark is None else watermark.count)
+    return limited_count(queue) - (0 if watermark is None else watermark.count)
 
 
 def _committed_bytes(queue: Queue) -> i64:
     watermark = queue.watermark
-    return queue.limited_bytes() - (0 if watermark is None else watermark.body_bytes)
+    return limited_bytes(queue) - (0 if watermark is None else watermark.body_bytes)
 
 
 def limited_states(queue: Queue, rules: Rules, is_at_rest: bool) -> list[str]:
@@ -62,10 +84,8 @@ def limited_states(queue: Queue, rules: Rules, is_at_rest: bool) -> list[str]:
         states.append(DELAYED)
     if is_at_rest:
         states.append(UNACKNOWLEDGED)
-        schedule = queue.schedule
-        if schedule is not None and not (
-            rules.schedule_header == ETA_HEADER and schedule.has_workers()
-        ):
+        has_tasks = rules.schedule_header == ETA_HEADER and has_workers(queue)
+        if queue.find(Schedule) is not None and not has_tasks:
             states.append(SCHEDULED)
     return states
 
@@ -91,7 +111,7 @@ def excess_under(queue: Queue, rules: Rules, is_at_rest: bool) -> tuple[i64, i64
 def has_excess_on_disk(queue: Queue) -> bool:
     """Return whether the queue is over its limits, and may have to read a message to drop it."""
     rules = queue.rules
-    if not queue.drops_head() or not rules.has_length_limit() or queue.stream is not None:
+    if not drops_head(queue) or not rules.has_length_limit() or queue.stream is not None:
         return False
     excess = _excess(_committed_count(queue), rules.max_length)
     return excess + _excess(_committed_bytes(queue), rules.max_length_bytes) > 0 and any(
@@ -104,50 +124,54 @@ def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
     return the number of drops.
 
     With `one_by_one`, act as if the messages had arrived one at a time: an expired message that
-    reaches the head is dropped as expired. The pruner records whether the head must be read from
-    disk first, and whether more drops are due.
+    reaches the head is dropped as expired. `queue.serving` records whether the head must be read
+    from disk first, and whether more drops are due.
     """
     rules = queue.rules
-    if not queue.drops_head():
+    if not drops_head(queue):
         return 0
     return _drop_until_within_limits(
         queue, rules.max_length, rules.max_length_bytes, drops_max, one_by_one
     )
 
 
-def enforce_after_requeue(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
-    """Apply the length limits after a requeue, and return the number of drops. No more messages or
-    bytes are dropped than were requeued.
+@final
+class Surplus:
+    """How far requeued messages have pushed a queue over its length limits. Deliveries stop until
+    this excess has been dropped from the head.
     """
-    size: i64 = 0
-    for entry in entries:
-        size += entry.message.body_bytes()
-    pruner = queue.ensure_pruner()
-    pruner.surplus_count += len(entries)
-    pruner.surplus_bytes += size
-    return drop_surplus(queue, drops_max)
 
+    def __init__(self) -> None:
+        self.count: i64 = 0
+        self.body_bytes: i64 = 0
 
-def drop_surplus(queue: Queue, drops_max: i64) -> i64:
-    """Drop the excess caused by requeued messages, and return the number of drops.
+    def remains(self) -> bool:
+        """Return whether messages must be dropped before the next delivery."""
+        return self.count > 0 or self.body_bytes > 0
 
-    Any excess that must wait for a disk read or a later turn remains in the pruner's
-    `surplus_count`, which suspends deliveries.
-    """
-    rules = queue.rules
-    pruner = queue.ensure_pruner()
-    drops: i64 = 0
-    if queue.drops_head():
-        count = _committed_count(queue)
-        size = _committed_bytes(queue)
-        keep = _clamp_to_limit(count - pruner.surplus_count, rules.max_length)
-        keep_bytes = _clamp_to_limit(size - pruner.surplus_bytes, rules.max_length_bytes)
+    def clear(self) -> None:
+        self.count = self.body_bytes = 0
+
+    def add(self, entries: list[QueueEntry]) -> None:
+        """Allow as many messages and bytes to be dropped as were requeued."""
+        self.count += len(entries)
+        for entry in entries:
+            self.body_bytes += entry.message.body_bytes()
+
+    def drop(self, queue: Queue, drops_max: i64) -> i64:
+        """Drop the excess, and return the number of drops. Some may remain for a disk read or a
+        later turn.
+        """
+        if not drops_head(queue):
+            self.clear()
+            return 0
+        rules, count, size = queue.rules, _committed_count(queue), _committed_bytes(queue)
+        keep = _clamp_to_limit(count - self.count, rules.max_length)
+        keep_bytes = _clamp_to_limit(size - self.body_bytes, rules.max_length_bytes)
         drops = _drop_until_within_limits(queue, keep, keep_bytes, drops_max, False)
-        pruner.surplus_count = _excess(_committed_count(queue), keep)
-        pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
-    else:
-        pruner.clear_surplus()
-    return drops
+        self.count = _excess(_committed_count(queue), keep)
+        self.body_bytes = _excess(_committed_bytes(queue), keep_bytes)
+        return drops
 
 
 def _clamp_to_limit(value: i64, limit: i64) -> i64:
@@ -162,37 +186,34 @@ def _drop_until_within_limits(
     wall_ms = queue.context.wall_ms()
     drops: i64 = 0
     drops_at_expiry: i64 = 0
+    schedule, backlog = queue.find(Schedule), queue.find(DeadLetterBacklog)
     while not is_restoring(queue):
-        if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+        if backlog is not None and backlog.is_resuming:
             # Restored dead letters must not be mistaken for an excess of ready messages.
-            drops += queue.dead_letters.resume(drops_max - drops)
+            drops += backlog.resume(drops_max - drops)
         excess = _excess(_committed_count(queue), max_length)
         excess_bytes = _excess(_committed_bytes(queue), max_length_bytes)
         if excess == 0 and excess_bytes == 0:
             break
-        queue.restore_skipped()
-        if queue.schedule is not None:
-            if one_by_one and queue.schedule.due_tasks.may_hide_expired(wall_ms):
-                queue.ensure_pruner().needs_head_read = True
+        restore_skipped(queue)
+        if schedule is not None:
+            if one_by_one and schedule.due_tasks.may_hide_expired(wall_ms):
+                queue.served().needs_head_read = True
                 break
-            queue.schedule.due_tasks.recall_counted()
+            schedule.due_tasks.recall_counted()
         line = line_to_drop_from(queue)
         ready = line.ready
         before = ready.count
         if before == 0 or line.is_head_uncommitted():
             break
         if drops == drops_max:
-            queue.ensure_pruner().is_overdue = True
+            queue.served().is_overdue = True
             break
-        if queue.schedule is not None and queue.schedule.pass_uncounted_head(line):
+        if schedule is not None and schedule.pass_uncounted_head(line):
             drops_max -= 1
             continue
         must_expire = one_by_one and drops > drops_at_expiry
-        if (
-            must_expire
-            and queue.schedule is not None
-            and queue.schedule.pass_task_without_ttl(line)
-        ):
+        if must_expire and schedule is not None and schedule.pass_task_without_ttl(line):
             # The expired messages behind this task must not push it out of the queue.
             _discard_displaced(queue, dropped, reason)
             dropped = []
@@ -200,7 +221,7 @@ def _drop_until_within_limits(
             continue
         if not line.is_head_loaded():
             if not _drop_whole_segment(queue, line, excess, excess_bytes):
-                queue.ensure_pruner().needs_head_read = True
+                queue.served().needs_head_read = True
                 break
         else:
             entry = ready.take()
@@ -246,7 +267,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     fits = segment.unread <= excess or (excess_bytes > 0 and segment.unread_bytes <= excess_bytes)
     if not fits or queue.rules.dead_letter_exchange is not None:
         return False
-    if queue.schedule is not None:
+    if queue.find(Schedule) is not None:
         # Scheduled messages do not count towards the limits.
         return False
     if queue.has_default_priorities() and queue.ready_count() > line.ready.count:

@@ -7,14 +7,24 @@ The `Pruner` budgets each turn and remembers where to resume.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
 from amqbroker.message import TERM_BITS
+from amqbroker.queues import events
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog, is_draining
 from amqbroker.queues.discard import NODE_UNROUTED_MAX
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.feature import Feature, Usage
 from amqbroker.queues.limits import length_limits
-from amqbroker.queues.limits.ttl import drop_expired, next_expiry
+from amqbroker.queues.limits.ttl import (
+    drop_expired,
+    forget_inspection,
+    may_expire,
+    next_expiry,
+    trust_earlier_ttls,
+)
 from amqbroker.queues.priorities import has_added_lines
 from amqbroker.runtime.timers import Timer, TimerTarget
 
@@ -25,6 +35,40 @@ if TYPE_CHECKING:
 DROPS_PER_TURN: Final = 1024
 
 
+def ensure_pruner(queue: Queue) -> Pruner:
+    """Return the pruner of a queue that this node serves, creating it on first use."""
+    pruner = queue.find(Pruner)
+    if pruner is None:
+        pruner = Pruner(queue)
+        queue.served().attach(pruner)
+    return pruner
+
+
+def drop_budget(queue: Queue) -> i64:
+    """Return how many messages may be dropped now without outrunning dead-letter routing."""
+    if queue.rules.dead_letter_exchange is None:
+        return DROPS_PER_TURN
+    backlog = queue.find(DeadLetterBacklog)
+    unrouted = queue.context.dead_letters.count + (
+        0 if backlog is None else backlog.postponed_count
+    )
+    return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
+
+
+def is_stalled(queue: Queue) -> bool:
+    """Return whether drops are due, but must wait for dead-letter routing."""
+    return queue.is_overdue() and drop_budget(queue) == 0
+
+
+def enforce_after_requeue(queue: Queue, entries: list[QueueEntry]) -> None:
+    """Apply the length limits after a requeue. No more messages or bytes are dropped than were
+    requeued.
+    """
+    surplus = ensure_pruner(queue).surplus
+    surplus.add(entries)
+    surplus.drop(queue, DROPS_PER_TURN)
+
+
 @final
 class Pruner(TimerTarget):
     """The unfinished expiry and length-limit work of one queue."""
@@ -32,38 +76,7 @@ class Pruner(TimerTarget):
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._timer: Timer | None = None
-        # Whether the first message must be read from disk before pruning can continue.
-        self.needs_head_read = False
-        # The first index of the segment that was read because the clock has been set back. It is
-        # read again only when the timer fires.
-        self.inspected_index: i64 = -1
-        # Whether more messages are due to be dropped than this turn's budget allowed.
-        self.is_overdue = False
-        # How far requeued messages have pushed the queue over its length limits. Deliveries stop
-        # until this excess has been dropped from the head.
-        self.surplus_count: i64 = 0
-        self.surplus_bytes: i64 = 0
-
-    def drop_budget(self) -> i64:
-        """Return how many messages may be dropped now without outrunning dead-letter routing."""
-        queue = self._queue
-        if queue.rules.dead_letter_exchange is None:
-            return DROPS_PER_TURN
-        postponed: i64 = 0 if queue.dead_letters is None else queue.dead_letters.postponed_count
-        unrouted = queue.context.dead_letters.count + postponed
-        return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
-
-    def is_stalled(self) -> bool:
-        """Return whether drops are due, but must wait for dead-letter routing."""
-        return self.is_overdue and self.drop_budget() == 0
-
-    def has_surplus(self) -> bool:
-        """Return whether messages must be dropped before the next delivery."""
-        return self.surplus_count > 0 or self.surplus_bytes > 0
-
-    def clear_surplus(self) -> None:
-        self.surplus_count = 0
-        self.surplus_bytes = 0
+        self.surplus = length_limits.Surplus()
 
     def drop_undelivered(self, drops_max: i64) -> i64:
         """Apply expiry and length limits after a delivery pass, and return the number of drops.
@@ -72,9 +85,9 @@ class Pruner(TimerTarget):
         even with a TTL or a length limit of 0.
         """
         queue = self._queue
-        if queue.is_draining_dead_letters():
+        if is_draining(queue):
             # The queue delivers nothing, so the next leader offers the new messages.
-            expired = drop_expired(queue, drops_max, False) if queue.may_expire() else 0
+            expired = drop_expired(queue, drops_max, False) if may_expire(queue) else 0
             return expired + length_limits.drop_head(queue, drops_max - expired, False)
         arrived: i64 = 0
         for line in queue.lines():
@@ -86,25 +99,25 @@ class Pruner(TimerTarget):
         # Expire first, as if the messages had arrived one at a time: an expired message must not
         # push a live one out of the queue.
         rules = queue.rules
-        expires_first = queue.may_expire() and rules.max_length != 0 and rules.max_length_bytes != 0
+        expires_first = may_expire(queue) and rules.max_length != 0 and rules.max_length_bytes != 0
         if expires_first:
             drops = drop_expired(queue, drops_max, True)
         # Each new message may displace an old one even if the drop budget is used up. Backpressure
         # on the publishers bounds that work.
         drops += length_limits.drop_head(queue, max(drops_max - drops, arrived), expires_first)
-        if queue.may_expire():
+        if may_expire(queue):
             drops += drop_expired(queue, max(drops_max - drops, 0), True)
         return drops
 
     def set_timer(self) -> None:
         """Arrange to wake the queue when its next message expires."""
-        if self.needs_head_read and has_added_lines(self._queue):
+        if self._queue.served().needs_head_read and has_added_lines(self._queue):
             # The delivery pass reads only the first line. A completed read wakes the queue.
             for line in self._queue.lines():
                 if line.ready.count > 0 and not line.is_head_loaded():
                     line.read_ahead(True, False)
         expires_at = next_expiry(self._queue)
-        if expires_at == 0 or self._queue.is_draining_dead_letters():
+        if expires_at == 0 or is_draining(self._queue):
             return
         context = self._queue.context
         # The extra millisecond covers rounding errors between the wall clock and the monotonic
@@ -125,14 +138,41 @@ class Pruner(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         self._timer = None
-        self.inspected_index = -1
+        forget_inspection(self._queue)
         if not self._queue.deleted:
             self._queue.wake()
 
-    def reset(self) -> None:
-        """Abandon all unfinished work, because another node now leads the queue."""
-        self.cancel_timer()
-        self.clear_surplus()
-        self.inspected_index = -1
-        self.needs_head_read = False
-        self.is_overdue = False
+
+@final
+class Pruning(Feature):
+    """TTLs and length limits. Each message stores its own deadline."""
+
+    @override
+    def handle(self, queue: Queue, event: events.Event) -> None:
+        pruner = queue.find(Pruner)
+        match event:
+            case events.RulesChanged():
+                trust_earlier_ttls(queue, event.old)
+            case events.Ended() | events.Deleting():
+                if pruner is not None:
+                    pruner.cancel_timer()
+            case events.ClockJumped():
+                if pruner is not None and pruner.cancel_timer():
+                    forget_inspection(queue)
+                    queue.wake()
+            case events.Purged():
+                if pruner is not None:
+                    pruner.surplus.clear()
+            case (
+                events.LogOpened()
+                | events.Started()
+                | events.Saving()
+                | events.Damaged()
+                | events.TransientStored()
+                | events.Deleted()
+            ):
+                pass
+
+    @override
+    def add_usage(self, queue: Queue, usage: Usage) -> None:
+        """Add nothing, because a message stays in its list until it is dropped."""

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Final, final
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
-    from amqbroker.queues.paging.memory import Memory, ReadRequest
-    from amqbroker.queues.streams.reader import Reader
+    from amqbroker.queues.paging.memory import Memory, ReadHandler, ReadRequest
 
 # The readers may use a quarter of the memory for messages.
 BUDGET_DIVISOR: Final = 4
@@ -30,27 +29,27 @@ class ReadBuffers:
         self._memory = memory
         # The total size of the pieces that are in memory or being read.
         self.bytes = 0
-        self._sizes: dict[Reader, int] = {}
-        self._waiting: OrderedDict[Reader, ReadRequest] = OrderedDict()
-        self._fresh: dict[Reader, Line] = {}
-        self._idle: OrderedDict[Reader, None] = OrderedDict()
+        self._sizes: dict[ReadHandler, int] = {}
+        self._waiting: OrderedDict[ReadHandler, ReadRequest] = OrderedDict()
+        self._fresh: dict[ReadHandler, Line] = {}
+        self._idle: OrderedDict[ReadHandler, None] = OrderedDict()
 
     def budget(self) -> int:
         """Return the limit on `bytes`."""
         return int(self._memory.bytes_max) // BUDGET_DIVISOR
 
-    def request(self, reader: Reader, request: ReadRequest) -> None:
+    def request(self, reader: ReadHandler, request: ReadRequest) -> None:
         """Start a read as soon as there is room for its piece."""
         self._waiting[reader] = request
         self.balance()
 
-    def hold(self, reader: Reader, line: Line, size: int) -> None:
+    def hold(self, reader: ReadHandler, line: Line, size: int) -> None:
         """Record that a reader has received its piece."""
         self.bytes += size - self._sizes.get(reader, 0)
         self._sizes[reader] = size
         self._fresh[reader] = line
 
-    def release(self, reader: Reader) -> None:
+    def release(self, reader: ReadHandler) -> None:
         """Forget a reader's piece or request, if it has one."""
         if reader not in self._sizes and reader not in self._waiting:
             return

@@ -22,7 +22,6 @@ from mypy_extensions import i64
 from amqbroker.message import IN_SEGMENT, WRITTEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED
 from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
@@ -213,7 +212,7 @@ class UnreadLoader(ReadHandler):
         line, segment = request.line, self._passing
         self._is_reading = False
         self._passing = None
-        if line.queue.deleted or line.queue.role == REMOTE_LEADER:
+        if line.queue.deleted or not line.queue.is_served():
             return
         if segment is not None and (segment.unread == 0 or segment.offset != request.offset):
             # Consumers have reached this part meanwhile, or it has been dropped.

@@ -120,6 +120,10 @@ class ReadHandler:
         """
         raise NotImplementedError
 
+    def evict(self) -> None:
+        """Free a piece that was requested through `ReadBuffers`, and release it there."""
+        raise NotImplementedError
+
 
 class HeldIndexes:
     """The indexes of messages that are in memory but not ready, which no new segment may span."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, VOLATILE, WRITTEN, Message
+from amqbroker.queues import events
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.damage import has_other_source, report_damaged_segment
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
@@ -161,7 +162,7 @@ def withdraw_if_unwanted(request: ReadRequest) -> bool:
     if request.reader is not None or backlog is None or backlog.generation != request.generation:
         return False
     consumers = queue.consumers
-    if queue.pruner is not None and queue.pruner.needs_head_read:
+    if queue.serving is not None and queue.serving.needs_head_read:
         return False
     if any(get.has_room() for get in consumers.waiting_gets) or consumers.next_consumer():
         return False
@@ -281,8 +282,8 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, read_size(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
-    if passed and queue.groups is not None:
-        queue.groups.cache_successors(entries, passed)
+    for waiting in queue.waiting_lists() if passed else []:
+        waiting.paged_in(entries, passed)
     _report_loss(queue, segment, reader.problems, lost)
 
 
@@ -301,8 +302,7 @@ def _report_loss(
         _log_problem(context, queue, segment.name, offset, problem)
     if lost > 0:
         record(queue, reasons.DAMAGE, lost)
-        if queue.deduplication is not None:
-            queue.deduplication.find_messages()
+        queue.notify(events.Damaged())
         if not segment.is_loss_counted:
             context.damage.count_loss(queue, lost)
         context.log(

@@ -17,13 +17,15 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict
+from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queue_options import per_second
 from amqbroker.queues.rates.stored_tokens import StoredTokens
+from amqbroker.queues.rules.rate import Rate
+from amqbroker.queues.stored_state import delete_state
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -49,23 +51,6 @@ RECENT_S: Final = 1.0
 ROUNDING: Final = 1e-6
 
 
-@final
-class Rate:
-    """A rate such as `10/s`, and the number of messages that may be delivered at once."""
-
-    __slots__ = ("burst", "per_second", "text")
-
-    def __init__(self, text: str, burst: i64) -> None:
-        self.text = text
-        self.per_second: float = per_second(text)
-        self.burst: i64 = burst
-
-
-def read_rate(text: str, burst: i64) -> Rate | None:
-    """Return the rate for these option values, or None if the text is not a valid rate."""
-    return None if per_second(text) == 0.0 else Rate(text, max(burst, 1))
-
-
 def limit_for(
     queue: Queue, name: str, limit: RateLimit | None, rate: Rate | None
 ) -> RateLimit | None:
@@ -79,6 +64,14 @@ def limit_for(
             return limit
         limit.remove()
     return None if rate is None else RateLimit(queue, name, rate)
+
+
+def restore_tokens(queue: Queue, name: str, limit: RateLimit | None) -> None:
+    """Adopt the stored buckets of a limit, or delete them if the queue no longer has it."""
+    if limit is None:
+        delete_state(queue, name)
+    else:
+        limit.stored().restore()
 
 
 @final
@@ -117,6 +110,8 @@ class RateLimit(Job):
         self._has_warned = False
         self._name = name
         self._stored: StoredTokens | None = None
+        # Gets the key of each awaited token that arrives.
+        self.on_token: Callable[[bytes], None] | None = None
 
     def stored(self) -> StoredTokens:
         """Return the object that stores the buckets, creating it on first use."""
@@ -128,7 +123,18 @@ class RateLimit(Job):
         """End the limit, and delete its stored buckets."""
         self.stop_waiting()
         self.stored().delete()
-        self._stored = None
+        self._stored = self.on_token = None
+
+    def close(self) -> None:
+        """End the limit, and leave its stored buckets to the queue's next leader."""
+        self.stop_waiting()
+        if self._stored is not None:
+            self._stored.close()
+        self._stored = self.on_token = None
+
+    def state_bytes(self) -> i64:
+        """Return the memory that the buckets use."""
+        return self._bytes
 
     def change(self, rate: Rate) -> None:
         """Refill the buckets at another rate from now on.
@@ -179,9 +185,7 @@ class RateLimit(Job):
             self.stored().bucket_changed(key)
             return True
         if self._tokens_in(bucket, clock) == 0:
-            self._holds_back_until = self._queue.context.now + max(
-                RECENT_S, 1 / self.rate.per_second
-            )
+            self.hold_back()
             return False
         bucket.full_at = clock + self._missing(bucket, clock) + 1.0
         self._buckets.move_to_end(key)
@@ -222,6 +226,10 @@ class RateLimit(Job):
         for full_at, key in buckets:
             self._buckets[key] = Bucket(full_at)
             self._bytes += BUCKET_BYTES + len(key)
+
+    def hold_back(self) -> None:
+        """Note that a message has found no token."""
+        self._holds_back_until = self._queue.context.now + max(RECENT_S, 1 / self.rate.per_second)
 
     def holds_back(self) -> bool:
         """Return whether a message has lately found no token."""
@@ -265,10 +273,9 @@ class RateLimit(Job):
         bucket = self._buckets[key]
         bucket.is_awaited = False
         bucket.catches_up_until = clock + LATENESS_MAX_S * self.rate.per_second
-        queue = self._queue
-        if key != WHOLE_QUEUE and queue.groups is not None:
-            queue.groups.token_arrived(key)
-        queue.wake()
+        if self.on_token is not None:
+            self.on_token(key)
+        self._queue.wake()
         return key
 
     def _set_timer(self) -> None:

@@ -49,7 +49,7 @@ class StoredTokens(StateWriter):
         self._name = name
         self._limit = limit
         self._changed_keys: dict[int, dict[bytes, None]] = {}
-        self._is_deleted = False
+        self._is_closed = False
         # The latest clock reading at which a bucket that has not been synced is full.
         self._unsynced_until = 0.0
 
@@ -60,12 +60,16 @@ class StoredTokens(StateWriter):
 
     def delete(self) -> None:
         """Delete the records, because the limit has been removed."""
-        self._is_deleted = True
+        self._is_closed = True
         if owns_state(self.queue) and not self.queue.deleted:
             delete_state(self.queue, self._name)
 
+    def close(self) -> None:
+        """Write nothing more."""
+        self._is_closed = True
+
     def write(self, budget: Budget) -> bool:
-        if self._is_deleted:
+        if self._is_closed:
             return False
         queue, rate, clock = self.queue, self._limit.rate, self._limit.clock()
         fields = CLOCK.pack(
@@ -120,16 +124,6 @@ class StoredTokens(StateWriter):
         """Return the name of the header from which the keys come."""
         header = self.queue.rules.group_header if self._name == GROUP_RATE else ""
         return header.encode("utf-8", "surrogateescape")
-
-
-def restore_tokens(queue: Queue) -> None:
-    """Adopt the stored buckets of a queue that this node begins to serve."""
-    group_limit = None if queue.groups is None else queue.groups.rate_limit
-    for name, limit in ((QUEUE_RATE, queue.rate_limit), (GROUP_RATE, group_limit)):
-        if limit is None:
-            delete_state(queue, name)
-        else:
-            limit.stored().restore()
 
 
 def _decode(record: bytes) -> list[tuple[float, bytes]]:

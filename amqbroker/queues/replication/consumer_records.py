@@ -8,10 +8,10 @@ successor has to estimate which messages they hold (cluster/clients/reservations
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from amqbroker.message import TERM_BITS
-from amqbroker.queues.consumers import FIRST_LINK_CLIENT_ID
+from amqbroker.queues.consumers import FIRST_LINK_CLIENT_ID, ConsumerRecord
 from amqbroker.queues.dead_letters.checkpoint import DeadLetterCheckpoint, stored_record
 from amqbroker.queues.due_times import PAGE_INDEXES, waiting_indexes
 from amqbroker.queues.replication.consumer_order import key_of, was_active
@@ -35,25 +35,6 @@ ESTIMATE_MAX: Final = 32_768
 # The margin for the acks of a consumer in flight, and the most delayed messages that are skipped.
 ACKS_MAX: Final = 64
 DELAYED_MAX: Final = 4096
-
-
-class ConsumerRecord(NamedTuple):
-    node: str
-    client_id: int
-    channel_number: int
-    tag: str
-    exclusive: bool
-    priority: int
-    link_name: str
-    # The most messages that the consumer can hold.
-    capacity: int
-    # The consumer's name in a stream. Only the records of streams store this field.
-    stream_name: str = ""
-    # Not stored, because the record's prefix implies it.
-    is_cancelled: bool = False
-
-    def name(self) -> str:
-        return f"{self.client_id}.{self.channel_number}.{self.tag}"
 
 
 def save_record(consumer: Consumer, *, has_left: bool = False) -> None:
@@ -87,7 +68,7 @@ def take_records(queue: Queue) -> list[ConsumerRecord]:
     records: list[ConsumerRecord] = []
     for name in state_names(queue, _prefix_of(queue)):
         record = ConsumerRecord(*json.loads(load_state(queue, name)))
-        is_standby = queue.consumers.is_single_active and not was_active(queue, record.name())
+        is_standby = queue.settings().is_single_active() and not was_active(queue, record.name())
         records.append(record._replace(capacity=0) if is_standby else record)
         save_state(queue, name, b"")
     for name in state_names(queue, CANCELLED_PREFIX):

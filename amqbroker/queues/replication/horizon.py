@@ -26,7 +26,9 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import TERM_BITS
+from amqbroker.queues.due_times import DueTimes
 from amqbroker.queues.replication.marks import Marks
+from amqbroker.queues.state_names import READY, SCHEDULED
 from amqbroker.queues.stored_state import delete_state, load_state, owns_state, save_state
 from amqbroker.store.journal.local_records import sync_settlements
 from amqbroker.store.journal.state_records import HORIZON_PREFIX
@@ -128,7 +130,7 @@ class Horizon:
         if self._limit == self._announced:
             self._move()
         line = self._line
-        if line.queue.schedule is not None and self._due_announced == 0:
+        if self._due_announced == 0 and line.queue.waiting_in(SCHEDULED) is not None:
             self._set_due_horizon()
         is_set = self._is_set()
         if is_set and self._answered_until < line.next_index and self._may_be_nacked():
@@ -139,7 +141,7 @@ class Horizon:
 
     def _set_due_horizon(self) -> None:
         queue = self._line.queue
-        times = queue.due_times
+        times = queue.find(DueTimes)
         if times is not None and times.loader is None and self._is_usable():
             self._due_limit = max(queue.context.system_ms(), self._latest_due_ms) + 2 * DUE_STEP_MS
             self._announce_due(self._due_limit)
@@ -171,7 +173,7 @@ class Horizon:
         self._await_replicas()
 
     def _announce_due(self, due_ms: i64) -> None:
-        journal, times = self._log.journal, self._line.queue.due_times
+        journal, times = self._log.journal, self._line.queue.find(DueTimes)
         if times is not None:
             times.write_urgent()
         self._due_announced = due_ms
@@ -188,8 +190,13 @@ class Horizon:
         return self._log.next_index > self._first_ready() and self._is_usable()
 
     def _first_ready(self) -> i64:
-        line, schedule = self._line, self._line.queue.schedule
-        return line.first_index() if schedule is None else schedule.due_tasks.first_index(line)
+        line = self._line
+        first = line.first_index()
+        for waiting in line.queue.waiting_lists():
+            entry = waiting.entries.first_from(line.id, 0) if waiting.state == READY else None
+            if entry is not None and entry.line is line:
+                first = min(first, entry.index)
+        return first
 
     def _is_usable(self) -> bool:
         queue = self._line.queue
@@ -205,8 +212,8 @@ class Horizon:
         smallest = max(context.budget.size // WINDOW_DIVISOR, 1)
         start = max(self._delivered_until, self._awaited_index)
         count = line.ready.count
-        if line.queue.schedule is not None:
-            count += line.queue.schedule.due_tasks.entries.count
+        for waiting in line.queue.waiting_lists():
+            count += waiting.entries.count if waiting.state == READY else 0
         if self._announced == NO_HORIZON:
             if count <= 2 * smallest:
                 return

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.queues.stored_state import load_state, save_state
+from amqbroker.queues.waiting.schedule import Schedule
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -35,8 +36,8 @@ def record_consumer(queue: Queue, cancels_on_failover: bool = False) -> None:
     expects to subscribe again after a failover.
     """
     queue.consumers.had_consumer = True
-    if queue.schedule is not None:
-        queue.schedule.record_workers()
+    if (schedule := queue.find(Schedule)) is not None:
+        schedule.record_workers()
     if queue.auto_delete and not queue.durable:
         save_state(queue, CONSUMED_RECORD, b"" if cancels_on_failover else b"\1")
 

@@ -11,12 +11,14 @@ from typing import Final
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, VOLATILE, WRITTEN, index_of
+from amqbroker.queues import events
 from amqbroker.queues.due_times import due_times_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.packed_entries import PackedEntries
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.replica import store_delivery_count
+from amqbroker.queues.state_names import DELAYED, SCHEDULED
 from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.ranges import ranges_of
 from amqbroker.store.segments.segment import Segment
@@ -50,13 +52,8 @@ def store_transient(queue: Queue, held: list[QueueEntry], allowance: i64) -> i64
             if each.may_have_transient() and allowance > 0:
                 allowance -= each.size + SYNC_BYTES
                 _store_segment(line, log, each, loaded.get(each, []))
-    if allowance > 0 and queue.schedule is not None:
-        for stub in queue.schedule.stubs.entries() + queue.schedule.exemptions.entries():
-            if stub.state == VOLATILE:
-                stub.state = WRITTEN
-                _store_due_time(stub)
-    if allowance > 0 and queue.deduplication is not None:
-        queue.deduplication.store_transient_ids()
+    if allowance > 0:
+        queue.notify(events.TransientStored())
     return allowance
 
 
@@ -82,6 +79,7 @@ def _store_segment(line: Line, log: QueueLog, segment: Segment, entries: list[Qu
 
 def _store_due_time(entry: QueueEntry) -> None:
     queue = entry.line.queue
-    times = None if queue.retries is None and queue.schedule is None else due_times_of(queue)
+    has_times = (queue.waiting_in(DELAYED) or queue.waiting_in(SCHEDULED)) is not None
+    times = due_times_of(queue) if has_times else None
     if times is not None:
         times.changed(entry)

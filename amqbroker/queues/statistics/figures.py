@@ -94,8 +94,7 @@ def figures_of(queue: Queue) -> list[int]:
         len(consumers.all),
         int(consumers.capacity() * FULL_CAPACITY),
         0 if placement is None else len(placement.replicas) - len(placement.in_sync),
-        0 if stream is None else len(stream.storage.segments()),
-        0 if stream is None else int(stream.cursors.overtaken_count),
+        *((0, 0) if stream is None else stream.figures()),
     ]
     figures.extend(queue.traffic.counters())
     return figures

@@ -10,7 +10,6 @@ from bisect import bisect_left, insort
 from itertools import islice
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics.figures import line_bytes
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ def properties_of(queue: Queue) -> tuple[object, ...]:
         queue.auto_delete,
         queue.owner != 0,
         _policy_name(queue),
-        queue.consumers.is_paused,
+        queue.settings().is_paused,
         _leader(queue),
     )
 
@@ -102,7 +101,7 @@ def _policy_name(queue: Queue) -> str:
 
 
 def _leader(queue: Queue) -> str:
-    return queue.leader if queue.role == REMOTE_LEADER else THIS_NODE
+    return queue.leader if not queue.is_served() else THIS_NODE
 
 
 @final
@@ -119,7 +118,7 @@ class Category:
         self.is_auto_delete: bool = queue.auto_delete
         self.is_exclusive: bool = queue.owner != 0
         self.policy: str = _policy_name(queue)
-        self.is_paused: bool = queue.consumers.is_paused
+        self.is_paused: bool = queue.settings().is_paused
         self.leader: str = _leader(queue)
         self.line_bytes: int = int(line_bytes(queue))
         self.names = SortedNames()

@@ -17,7 +17,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.arguments import value_error
 from amqbroker.queues.rules.policies import STREAMS
 from amqbroker.queues.streams import subscription
-from amqbroker.queues.streams.stream import Stream
+from amqbroker.queues.streams.stream import Stream, stream_of
 from amqbroker.queues.types import (
     QUORUM_REPLICAS,
     QUORUM_TYPE,
@@ -89,8 +89,9 @@ class _StreamType(QueueType):
 
 
 def _stream_of(queue: Queue) -> Stream:
-    assert queue.stream is not None, queue.name
-    return queue.stream
+    stream = stream_of(queue)
+    assert stream is not None, queue.name
+    return stream
 
 
 STREAM_TYPE: Final[QueueType] = _StreamType(

@@ -12,7 +12,7 @@ the cluster has reserved in the stream's placement, and a forced leader continue
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -20,10 +20,10 @@ from amqbroker.message import Entry, Message
 from amqbroker.queues.clock import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.feature import StreamBase
 from amqbroker.queues.progress import Progress
 from amqbroker.queues.replication.placement import (
     OFFSETS_PER_RESERVATION,
-    REMOTE_LEADER,
     offset_of_time,
 )
 from amqbroker.queues.replication.watermark import Watermark
@@ -37,7 +37,7 @@ from amqbroker.queues.streams.peek import Peek
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.reissue import Reissue
 from amqbroker.queues.streams.sizes import Sizes
-from amqbroker.queues.streams.stamps import stamp
+from amqbroker.queues.streams.stamps import consecutive_prefix, stamp, time_of
 from amqbroker.queues.streams.storage import NO_OFFSET, Storage
 from amqbroker.queues.streams.subscription import (
     FIRST,
@@ -51,7 +51,6 @@ from amqbroker.queues.taps import offer_arrival
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     Budget,
-    Job,
 )
 from amqbroker.store.format.features import STREAMS
 from amqbroker.store.journal.queue_log import QueueLog
@@ -73,6 +72,11 @@ class StreamError(Exception):
     """Raised when a change to a stream's named offsets is refused."""
 
 
+def stream_of(queue: Queue) -> Stream | None:
+    """Return the messages and the consumer positions of a queue that is a stream."""
+    return queue.stream if isinstance(queue.stream, Stream) else None
+
+
 @final
 class NamedOffset:
     """A consumer name with its first unacknowledged offset.
@@ -89,7 +93,7 @@ class NamedOffset:
 
 
 @final
-class Stream(Job):
+class Stream(StreamBase):
     """The messages and consumer positions of one stream."""
 
     def __init__(self, queue: Queue) -> None:
@@ -209,7 +213,7 @@ class Stream(Job):
         self._stop()
         line = self.storage.line
         if line.log is not None:
-            if self._queue.role != REMOTE_LEADER:
+            if self._queue.is_served():
                 record(self._queue, reasons.QUEUE_DELETED, self.storage.count())
             self.checkpoint.delete()
             for entry in self.storage.entries().values():
@@ -217,7 +221,7 @@ class Stream(Job):
 
     def flush(self) -> None:
         """Save the checkpoint now, before a shutdown or before the last mirror leaves."""
-        if self._queue.role != REMOTE_LEADER:
+        if self._queue.is_served():
             self._save_checkpoint()
 
     def _stop(self) -> None:
@@ -240,6 +244,22 @@ class Stream(Job):
         self.observe_arrivals()
 
     # Messages.
+
+    @override
+    def count(self) -> i64:
+        return self.storage.count()
+
+    @override
+    def body_bytes(self) -> i64:
+        return self.storage.body_bytes()
+
+    @override
+    def figures(self) -> tuple[int, int]:
+        return len(self.storage.segments()), int(self.cursors.overtaken_count)
+
+    @override
+    def arrival_ms(self, message: Message) -> i64:
+        return time_of(message)
 
     def append(self, message: Message) -> i64:
         """Store a message under the next offset. Return the journal position at which it is
@@ -281,11 +301,14 @@ class Stream(Job):
         if not offer_arrival(self._queue, message):
             self._observed_below = self.checkpoint.full_size_from
 
-    def write_segment(self, queue_log: QueueLog, entries: list[Entry], is_direct: bool) -> None:
-        """Write consecutive entries to a segment, before the replica releases their messages."""
+    def write_segment(
+        self, queue_log: QueueLog, entries: list[Entry], is_direct: bool
+    ) -> list[Entry]:
+        entries = consecutive_prefix(entries)
         self.storage.write_segment(queue_log, entries, is_direct)
         if is_direct and self.cursors.count() > 0:
             self.storage.recent.add(entries)
+        return entries
 
     def _follow_clock_back(self, arrival_ms: i64) -> None:
         """Let the stamps decrease, because the clock is far behind the previous one."""
@@ -395,6 +418,10 @@ class Stream(Job):
             self._schedule_upkeep()
         self.cursors.add(consumer, progress)
 
+    @override
+    def remove_consumer(self, consumer: Consumer) -> None:
+        self.cursors.remove(consumer)
+
     def prepare_cancel(self, consumer: Consumer) -> None:
         """Flush a consumer's pending deliveries. It keeps its name until it has settled them."""
         if not (consumer.blocked or self.cursors.has_reached(consumer, self._visible_end())):
@@ -432,7 +459,7 @@ class Stream(Job):
     def deliver(self) -> bool:
         """Run a delivery pass, and return whether work remains for the next turn."""
         queue = self._queue
-        if queue.deleted or queue.role == REMOTE_LEADER:
+        if queue.deleted or not queue.is_served():
             return False
         queue.is_delivering = True
         if self._reissue is not None and self._reissue.advance():
@@ -578,7 +605,7 @@ class Stream(Job):
     def step(self, budget: Budget) -> bool:
         """Perform the upkeep: save the checkpoint, apply the retention limits and free buffers."""
         queue = self._queue
-        if queue.role == REMOTE_LEADER:
+        if not queue.is_served():
             return False
         # The checkpoint comes first, because the numbering continues from it if retention removes
         # all messages.

@@ -43,7 +43,8 @@ def _decode_report(line: bytes) -> NodeReport:
     match json.loads(line):
         case [str(cluster), bool(serves), bool(reads), [int(epoch), int(number)], dict(ids), *new]:
             return NodeReport(cluster, serves, reads, (epoch, number), ids, *new[:3])
-    raise ValueError("not a report")
+        case _:
+            raise ValueError("not a report")
 
 
 class Probe(NamedTuple):

@@ -26,4 +26,6 @@ def read_notice(data: bytes) -> RestoreNotice | None:
         match json.loads(data):
             case {"node_id": str(node), "node_name": str(name), "superseded": list(ids)}:
                 return RestoreNotice(node, name, ids)
+            case _:
+                pass
     return None

@@ -139,7 +139,7 @@ class AckWait:
                 has_delivery = True
         if not has_delivery or not journal.is_idle() or journal.is_disk_full():
             return False
-        if journal.change_positions or journal.replaced or broker.context.dirty_caches:
+        if journal.change_positions or journal.replaced or broker.context.dirty_admissions:
             return False
         settle_deadline = journal.deadline()
         return not journal.segments.has_work() and (

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, final
 
-from amqbroker.queues.replication.consumer_records import ConsumerRecord, save_cancelled_record
-from amqbroker.queues.replication.placement import LEADER
+from amqbroker.queues.consumers import ConsumerRecord
+from amqbroker.queues.replication.consumer_records import save_cancelled_record
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
@@ -39,7 +39,7 @@ class CancelledConsumer:
         channel, queue, tags = self._channel, self._queue, self._tags
         if queue.deleted or queue.replicator is not self._replicator:
             return False
-        if queue.role != LEADER:
+        if not queue.is_replicated_leader():
             # The handover may be aborted.
             return True
         while tags and not channel.unacked.has_tag(tags[-1]):
@@ -63,7 +63,12 @@ def record_cancelled(
     """Keep a record while these deliveries are unsettled, if a new leader could reserve them."""
     cluster = channel.client.broker.cluster
     has_deliveries = len(tags) > 0 if consumer is None else consumer.unacked > 0
-    if cluster is not None and has_deliveries and queue.role == LEADER and queue.stream is None:
+    if (
+        cluster is not None
+        and has_deliveries
+        and queue.is_replicated_leader()
+        and queue.stream is None
+    ):
         cancelled = CancelledConsumer(channel, queue, consumer, tags)
         if cancelled.update():
             cluster.cancelled_consumers.append(cancelled.update)

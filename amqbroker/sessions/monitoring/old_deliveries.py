@@ -15,6 +15,7 @@ from amqbroker.queues.diagnosis.holds import Hold, Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of, is_dramatiq_delay_queue
 from amqbroker.queues.header_times import NO_TIME
+from amqbroker.queues.waiting.groups import MessageGroups
 from amqbroker.queues.waiting.retries import until_eta_ms
 from amqbroker.sessions.channel import Channel
 
@@ -93,12 +94,14 @@ def _examine(channel: Channel, entry: QueueEntry, delivered_at: float, now: floa
     if eta_ms != NO_TIME:
         due_at = now + float(until_eta_ms(queue, eta_ms)) / 1000
         since = max(since, due_at)
-        if queue.groups is not None:
-            queue.groups.note_countdown(entry.index, due_at)
+        if (groups := queue.find(MessageGroups)) is not None:
+            groups.note_countdown(entry.index, due_at)
     if since > now:
         return
-    if queue.holds is None:
-        queue.holds = Holds(queue.traffic.acknowledged)
-    longest = queue.holds.longest
+    holds = queue.find(Holds)
+    if holds is None:
+        holds = Holds(queue.traffic.acknowledged)
+        queue.served().attach(holds)
+    longest = holds.longest
     if longest is None or since < longest.since:
-        queue.holds.longest = Hold(entry, channel, channel.unacked, since)
+        holds.longest = Hold(entry, channel, channel.unacked, since)

@@ -15,9 +15,10 @@ from mypy_extensions import i64
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.diagnosis.failures import Failures
+from amqbroker.queues.diagnosis.holds import Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import ALL
 from amqbroker.queues.statistics.stored import sample_ages, save_ledger
 from amqbroker.queues.unacked import Holder
@@ -128,7 +129,7 @@ class SamplingPass:
         if queue.deleted:
             return
         census = queue.context.census
-        if queue.role == REMOTE_LEADER:
+        if not queue.is_served():
             census.sampled(queue, False, False)
             return
         values = queue.traffic.counters()
@@ -139,11 +140,11 @@ class SamplingPass:
         for line in queue.lines():
             sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL))
         save_ledger(queue)
-        if queue.holds is not None:
-            queue.holds.review(self._broker.now, queue.traffic.acknowledged)
-        if queue.failures is not None:
-            queue.failures.review()
-        census.sampled(queue, is_active, needs_another or queue.failures is not None)
+        if (holds := queue.find(Holds)) is not None:
+            holds.review(self._broker.now, queue.traffic.acknowledged)
+        if (failures := queue.find(Failures)) is not None:
+            failures.review()
+        census.sampled(queue, is_active, needs_another or queue.find(Failures) is not None)
 
     def _sample_client(self, client: Client) -> None:
         for channel in client.channels.values():

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.limits.admission import REFUSED
+from amqbroker.queues.feature import REFUSED
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,

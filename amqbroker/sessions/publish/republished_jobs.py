@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
-from amqbroker.queues.limits.admission import SUCCESSOR
+from amqbroker.queues.feature import SUCCESSOR
 
 if TYPE_CHECKING:
     from amqbroker.message import Message

@@ -16,7 +16,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from amqbroker.core.cluster_api import CommitPart, Committer
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.transactions.buffer import ACCEPTED
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ class SettlementWait(Committer):
         parts: list[CommitPart] = []
         for queue_id in self._queue_ids:
             queue = broker.queues_by_id.get(queue_id)
-            if queue is not None and queue.role == REMOTE_LEADER and cluster.can_have_leader(queue):
+            if queue is not None and not queue.is_served() and cluster.can_have_leader(queue):
                 parts.append(CommitPart(queue))
         if parts:
             cluster.check_commit(self, parts)

@@ -24,7 +24,6 @@ from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.consumers import LINK_ARGUMENT
 from amqbroker.queues.limits.admission import UNLIMITED, room
 from amqbroker.queues.link_ids import CONSUMER_ARGUMENT
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.rabbitmq_versions import DELAYS_ACKS
 from amqbroker.sessions.consume.ack_timeouts import TIMEOUT_ARGUMENT
 from amqbroker.transfer.relay.connection import LinkConnection
@@ -187,7 +186,7 @@ class Intake:
     def _room(self) -> int:
         """Return how many messages a destination queue on this node accepts now."""
         queue = local_queue(self._broker, self._spec.destination)
-        if queue is None or queue.role == REMOTE_LEADER:
+        if queue is None or not queue.is_served():
             return UNLIMITED
         return room(queue, self._window.largest_body)
 

@@ -4,6 +4,7 @@ import pika
 import pytest
 
 from amqbroker import testing
+from amqbroker.queues.diagnosis.failures import Failures
 from tests.support.admin.api import Api
 from tests.support.polling import wait_until
 
@@ -45,7 +46,7 @@ def test_the_parts_of_a_message_need_the_permission_to_read(read, expected):
             channel.basic_publish("", "q", b"m", pika.BasicProperties(headers={"id": "42"}))
             for _ in range(5):
                 channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
-        thread.runner.node.broker.vhosts["/"].queues["q"].failures.suspect.started_at -= 60
+        thread.runner.node.broker.vhosts["/"].queues["q"].find(Failures).suspect.started_at -= 60
         found = {row["kind"]: row for row in api.as_user("ann").get("attention")["findings"]}
     assert [found[kind]["reason"] for kind in ("poison", "unroutable")] == expected
 

@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue
 
+from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
 from amqbroker.queues.statistics import reasons
 from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
@@ -58,11 +59,11 @@ def test_dead_letters_wait_for_a_full_queue_with_a_local_or_remote_leader(leader
     cluster.advance(0.5)
     assert (
         queue(cluster, leader, "dead").ready_count(),
-        queue(cluster, "a").blocked_dead_letters(),
+        blocked_dead_letters(queue(cluster, "a")),
     ) == (5, 7)
     found = drained(cluster, leader, 5)
     assert [(each.body, each.redelivered) for each in found] == [(body, False) for body in BODIES]
-    assert queue(cluster, "a").blocked_dead_letters() == 0
+    assert blocked_dead_letters(queue(cluster, "a")) == 0
 
 
 @pytest.mark.long
@@ -110,7 +111,7 @@ def test_blocked_dead_letters_are_released_when_their_target_is_deleted():
     publish_and_reject(ch, BODIES)
     ch.call(Queue.Delete(queue="dead"), Queue.DeleteOk)
     cluster.advance(1.5)
-    assert queue(cluster, "a").blocked_dead_letters() == 0
+    assert blocked_dead_letters(queue(cluster, "a")) == 0
 
 
 def test_dead_lettering_resumes_as_soon_as_a_remote_target_has_capacity():

@@ -14,7 +14,7 @@ from amqbroker.cluster.transport.packets import Packet, PacketReader
 from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
-from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
+from amqbroker.queues.feature import IGNORE_LIMITS, RESENT
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.transactions.buffer import Transaction

@@ -6,7 +6,6 @@ from pamqp.commands import Basic, Exchange
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.consumers import LINK_ARGUMENT
-from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -140,10 +139,10 @@ def test_an_ack_sent_while_a_leader_is_between_two_of_its_own_terms_is_applied_l
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    cluster.until(lambda: not queue(cluster, "b").is_served())
     ch.ack(tag)
     cluster.advance(1.0)
-    assert queue(cluster, "b").role == LEADER
+    assert queue(cluster, "b").is_replicated_leader()
     assert channel(cluster, "b").get_bodies("q") == []
     cluster.late = set()
     cluster.advance(1.0)
@@ -153,7 +152,7 @@ def test_an_ack_sent_while_a_leader_is_between_two_of_its_own_terms_is_applied_l
 def lead_again_at_once(cluster):
     """Hand the queue over to its leader, which does not wait for its deliveries, like 0.4.0."""
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    cluster.until(lambda: not queue(cluster, "b").is_served())
     for resignation in broker(cluster, "b").cluster.handovers._resignations.values():
         resignation.receivers = []
     cluster.advance(1.0)
@@ -170,7 +169,7 @@ def test_a_handover_waits_for_the_deliveries_in_flight():
     assert queue(cluster, "a").leader == "b"
     cluster.late = set()
     cluster.advance(1.0)
-    assert queue(cluster, "a").role == LEADER
+    assert queue(cluster, "a").is_replicated_leader()
     assert not ch.expect_delivery(b"late").method.redelivered
     ch.expect_nothing("q")
 
@@ -182,7 +181,7 @@ def test_a_delivery_in_flight_across_a_new_term_arrives_once():
     cluster.late = {("b", "c")}
     channel(cluster, "b").publish(b"late", key="q")
     lead_again_at_once(cluster)
-    assert queue(cluster, "b").role == LEADER
+    assert queue(cluster, "b").is_replicated_leader()
     cluster.late = set()
     cluster.advance(0.5)
     ch.ack(ch.expect_delivery(b"late").tag)
@@ -199,7 +198,7 @@ def test_a_consumer_gets_each_message_once_across_a_new_term():
     ch.send(Basic.Consume(queue="q", consumer_tag="q"))
     leading.publish(b"n", key="q", properties=PERSISTENT)
     lead_again_at_once(cluster)
-    assert (queue(cluster, "b").placement.term, queue(cluster, "b").role) == (1, LEADER)
+    assert (queue(cluster, "b").placement.term, queue(cluster, "b").is_served()) == (1, True)
     cluster.late = set()
     cluster.advance(1.0)
     assert ch.expect(Basic.ConsumeOk)
@@ -276,7 +275,7 @@ def test_a_nack_during_a_handover_increments_the_delivery_count_once(is_heard):
     for tag in tags:
         ch.nack(tag)
     others.handovers.move(queue(cluster, "a"), "a")
-    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    cluster.until(lambda: not queue(cluster, "b").is_served())
     if not is_heard:
         cluster.run()
     cluster.late = set()

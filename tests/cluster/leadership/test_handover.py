@@ -4,7 +4,6 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
@@ -18,7 +17,7 @@ def test_a_handover_picks_another_node_if_its_target_fails():
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(0.2)
     # No node serves the queue until the mirrors have all messages.
-    assert (queue(cluster, "b").role, queue(cluster, "a").leader) == (REMOTE_LEADER, "b")
+    assert (queue(cluster, "b").is_served(), queue(cluster, "a").leader) == (False, "b")
     cluster.nodes["c"].stop()
     cluster.slow_disks = set()
     cluster.advance(2.0)
@@ -95,7 +94,7 @@ def test_a_get_on_the_controller_succeeds_just_after_the_leader_resigns():
     ch = channel(cluster, "a")
     assert broker(cluster, "a").cluster.is_controller()
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
-    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    cluster.until(lambda: not queue(cluster, "b").is_served())
     assert queue(cluster, "a").leader == "b"
     ch.send(Basic.Get(queue="q"))
     cluster.advance(2.0)

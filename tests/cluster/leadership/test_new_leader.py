@@ -5,7 +5,6 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -71,7 +70,7 @@ def test_an_ack_sent_during_an_aborted_takeover_is_applied():
     ch.ack(tag)
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "a")
     cluster.run()
-    assert queue(cluster, "a").role == LEADER
+    assert queue(cluster, "a").is_replicated_leader()
     assert channel(cluster, "a").get_bodies("q") == []
 
 
@@ -203,7 +202,7 @@ def test_a_timed_out_delivery_is_not_requeued_again_after_a_handover():
     assert other.get_bodies("q") == [b"m"]
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
     cluster.advance(3.0)
-    assert queue(cluster, "a").role == LEADER
+    assert queue(cluster, "a").is_replicated_leader()
     assert other.get_bodies("q") == []
     at_rest.check_accounts(cluster)
 
@@ -220,7 +219,7 @@ def check_cancelled(cluster, ch, leader):
     cluster.late = set()
     cluster.advance(1.0)
     ch.expect(Basic.CancelOk)
-    assert queue(cluster, leader).role == LEADER
+    assert queue(cluster, leader).is_replicated_leader()
     ch.publish(b"kept", key="q")
     assert ch.get_bodies("q") == [b"kept"]
 

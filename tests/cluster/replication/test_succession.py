@@ -3,7 +3,6 @@
 import pytest
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.disk_faults import (
@@ -118,7 +117,7 @@ def test_a_queue_waits_for_a_witness_only_if_its_confirms_need_two_disks(definit
     confirmed(cluster, "b", [0])
     power_cut(cluster)
     start_in_turn(cluster, "ad")
-    assert (queue(cluster, "a").role == REMOTE_LEADER) == waits
+    assert (not queue(cluster, "a").is_served()) == waits
     assert has_logged(cluster, "a", "for a second node that was in sync") == waits
     assert cluster.administered.cluster.placements.force_lead_leaderless_queues("a") == int(waits)
     cluster.advance(HEAL_S)

@@ -11,8 +11,9 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings.kinds import COLUMNS, HELD_DEAD_LETTERS
 from amqbroker.management.findings.report import Findings
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.dead_letters.backlog import has_waiting_dead_letters
 from amqbroker.queues.discard import DEAD_LETTER_COST
-from amqbroker.queues.states import has_waiting_dead_letters, held_count
+from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
 from tests.support.budgets import SHARE
 from tests.support.node import MemoryNode

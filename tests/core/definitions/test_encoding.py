@@ -15,6 +15,7 @@ from amqbroker.exchanges.base import (
     binding_identity,
 )
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.tables import decode_table
@@ -75,7 +76,7 @@ def test_argument_order_does_not_change_a_bindings_key(arguments: Table) -> None
 def test_queue_and_exchange_properties_round_trip_through_their_values(
     arguments: Table, auto_delete: bool
 ) -> None:
-    queue = Queue(QueueContext(), 2**40, "q", True, auto_delete, 0, arguments)
+    queue = Queue(QueueContext(FEATURES), 2**40, "q", True, auto_delete, 0, arguments)
     table: Table = dict(decode_table(encoding.queue_value(queue), 0))
     assert (table["id"], table["auto_delete"]) == (2**40, auto_delete)
     assert binding_identity("", dict(table)) is not None

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
+from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.rules.policies import ALL, Policy
@@ -98,7 +99,7 @@ def test_policies_are_restored_and_applied_after_a_restart() -> None:
     home.restart()
     queue = home.vhost.queues["q"]
     assert (queue.rules.max_length, queue.rules.expires_ms) == (2, 9000)
-    assert queue.idle_timeout is not None
+    assert queue.find(IdleTimeout) is not None
     policy = home.vhost.policies.by_name["p"]
     assert (policy.pattern, policy.apply_to, policy.priority) == ("q", ALL, 4)
     assert sorted(home.vhost.policies.by_name) == ["ae", "p"]

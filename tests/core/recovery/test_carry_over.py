@@ -3,6 +3,7 @@
 from amqbroker.core.recovery.carry_over import BUCKET, START
 from amqbroker.queues.held_messages import encode_held
 from amqbroker.queues.stored_state import delete_state
+from amqbroker.queues.waiting.retries import retries_of
 from amqbroker.store.journal.local_records import write_local_record
 from tests.support.messages import PERSISTENT
 
@@ -13,8 +14,8 @@ def upgrade(node):
     """Restart from a directory that has the old record, and no state records."""
     node.advance(1.0)
     stopped = node.queue("q")
-    (entry,) = stopped.retries.entries.first_n(2)
-    remaining_ms = round((stopped.retries.due_at(entry) - stopped.context.now) * 1000)
+    (entry,) = retries_of(stopped).entries.first_n(2)
+    remaining_ms = round((retries_of(stopped).due_at(entry) - stopped.context.now) * 1000)
     record = START.pack(stopped.context.wall_ms(), 1, 0)
     record += encode_held(entry, remaining_ms) + BUCKET.pack(1.0, 0)
     write_local_record(node.broker.journal, f"carry-over.{stopped.id}", record)

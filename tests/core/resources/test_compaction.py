@@ -12,6 +12,7 @@ from amqbroker.core.resources.compaction import (
     VISITS_PER_UNIT,
     EntrySearch,
 )
+from amqbroker.queues.dead_letters.backlog import ensure_dead_letters
 from amqbroker.queues.dead_letters.loader import LOOKUP_BATCH_SIZE, DeadLetterLoader
 from amqbroker.queues.sorted_entries import CHUNK_MAX
 from amqbroker.runtime.scheduler import SHARE_COUNT
@@ -314,9 +315,9 @@ def test_a_search_visits_the_dead_letters_that_wait_for_a_read_over_several_turn
 ) -> None:
     ch.declare_queue("q", arguments={"x-dead-letter-exchange": ""})
     queue = node.queue("q")
-    loader = queue.ensure_dead_letters().loader = DeadLetterLoader(queue.ensure_dead_letters())
+    loader = ensure_dead_letters(queue).loader = DeadLetterLoader(ensure_dead_letters(queue))
     # A suspended queue's letters stay in the loader.
-    queue.is_suspended = True
+    queue.suspend(loader, True)
     for _ in range(3):
         loader.add([make_entry(queue, 0)] * LOOKUP_BATCH_SIZE, 0)
     search = EntrySearch(node.broker, 1, is_sparse=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from amqbroker.queues.deduplication.cache import deduplication_of
 from tests.management.imports import done, losses
 from tests.support.node import MemoryNode
 
@@ -80,7 +81,7 @@ def test_deduplication_plugin_queues_get_a_retention_warning() -> None:
     node = MemoryNode()
     assert losses(done(node, {**document, "parameters": [chosen]})) == []
     assert node.queue("on").rules.holds_ids_until_finished
-    assert node.queue("off").deduplication is None
+    assert deduplication_of(node.queue("off")) is None
     assert losses(done(MemoryNode(), {**document, "product_name": "amqbroker"})) == []
 
 

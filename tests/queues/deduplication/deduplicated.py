@@ -6,6 +6,7 @@ from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
 from amqbroker.queues.deduplication import cache as deduplication
+from amqbroker.queues.deduplication.cache import deduplication_of
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
@@ -24,6 +25,6 @@ def declare(ch: Channel, name: str = "q", **more: object) -> None:
 
 
 def ids_of(node: MemoryNode, name: str = "q") -> deduplication.DeduplicationCache:
-    found = node.queue(name).deduplication
+    found = deduplication_of(node.queue(name))
     assert found is not None
     return found

@@ -11,6 +11,7 @@ from pamqp.common import FieldTable
 
 from amqbroker.management.policies import clear_policy, set_policy
 from amqbroker.queues.deduplication import cache as deduplication
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.deduplication.message_ids import digest_of
 from amqbroker.queues.rules.effective import Rules
 from tests.queues.deduplication.deduplicated import HEADER, ONCE, declare, ids_of, publish
@@ -186,7 +187,7 @@ def test_a_policy_turns_deduplication_on_and_off(ch: Channel, node: MemoryNode) 
         publish(ch, 1)
         clear_policy(broker, "/", "once")
         node.run()
-        assert node.queue("q").deduplication is None
+        assert deduplication_of(node.queue("q")) is None
         node.restart(clean=False)
         broker = node.broker
         ch = node.channel()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MESSAGE_OVERHEAD_BYTES
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.line import HEAD_MESSAGES_KEPT
 from amqbroker.queues.paging.memory import (
@@ -66,7 +67,7 @@ def test_a_shared_message_is_counted_once_plus_an_overhead_per_entry() -> None:
 
 
 def test_a_short_tail_is_not_paged_out() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     queue = filled(context, 1, 1000)
     context.memory.check_tail(queue.line)
     assert context.memory.spilling_lines == []
@@ -74,7 +75,7 @@ def test_a_short_tail_is_not_paged_out() -> None:
 
 @pytest.mark.long
 def test_half_of_an_overlong_tail_is_paged_out() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     memory = context.memory
     queue = filled(context, 1, 0)
     message = make_message(b"")
@@ -91,7 +92,7 @@ def test_half_of_an_overlong_tail_is_paged_out() -> None:
 
 
 def test_a_tail_of_large_bodies_is_paged_out_early_and_entirely() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     queue = filled(context, 1, LARGE_TAIL_BYTES_MAX // 100_000 + 1, 100_000)
     context.memory.check_tail(queue.line)
     write_all(context.memory)
@@ -100,7 +101,7 @@ def test_a_tail_of_large_bodies_is_paged_out_early_and_entirely() -> None:
 
 
 def test_memory_pressure_pages_out_the_longest_tails_first() -> None:
-    context = QueueContext(make_memory(500_000))
+    context = QueueContext(FEATURES, make_memory(500_000))
     memory = context.memory
     queues = [filled(context, number, count) for number, count in enumerate([100, 900, 300, 10])]
     assert memory.needs_paging()
@@ -124,7 +125,7 @@ def test_paging_backs_off_when_nothing_can_be_evicted() -> None:
 
 
 def test_the_bytes_paged_out_in_one_batch_are_bounded() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     queue = filled(context, 1, 60, 400_000)
     context.memory.spill(queue.line, 0)
     context.memory.write_spills()
@@ -135,7 +136,7 @@ def test_the_bytes_paged_out_in_one_batch_are_bounded() -> None:
 
 
 def test_a_deleted_queue_is_not_paged_out() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     queue = filled(context, 1, 10)
     context.memory.spill(queue.line, 0)
     queue.delete()
@@ -204,7 +205,7 @@ def test_a_growing_backlog_is_written_to_segments_without_journaling(
 
 def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
     """If the tail were written in pieces, new publishes would keep it growing meanwhile."""
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     memory = context.memory
     queue = filled(context, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)
     memory.check_tail(queue.line)
@@ -216,7 +217,7 @@ def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
 
 
 def test_a_backlogged_tail_is_not_paged_out_at_once_when_disk_space_is_low() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     memory = context.memory
     queue = filled(context, 1, 60, 100_000)
     memory.spill(queue.line, 5_000_000)
@@ -232,7 +233,7 @@ def test_a_backlogged_tail_is_not_paged_out_at_once_when_disk_space_is_low() -> 
 
 
 def test_a_tail_that_skips_the_eager_page_out_is_paged_out_incrementally() -> None:
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     memory = context.memory
     queue = filled(context, 1, 60, 100_000)
     memory.spill(queue.line, 0)
@@ -368,7 +369,7 @@ def test_a_failed_page_out_does_not_restore_purged_messages(node: MemoryNode, ch
 
 def test_page_outs_are_small_when_disk_space_is_low() -> None:
     """Each small page-out frees journal files, which makes room for the next one."""
-    context = QueueContext(make_memory())
+    context = QueueContext(FEATURES, make_memory())
     memory = context.memory
     queue = filled(context, 1, 60, 100_000)
     memory.set_free_space(2_000_000)

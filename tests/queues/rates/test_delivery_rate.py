@@ -8,8 +8,10 @@ from amqbroker.management.findings.idle_consumers import idle_reason
 from amqbroker.management.policies import clear_policy, set_operator_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
-from amqbroker.queues.limits.ttl import handle_clock_jump
+from amqbroker.queues.events import ClockJumped
 from amqbroker.queues.rates import delivery_rate
+from amqbroker.queues.rates.queue_rate import rate_limit_of
+from amqbroker.queues.waiting.groups import MessageGroups
 from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.transfer.leases import Leases
 from tests.queues.limits.expiry import ready, timers
@@ -90,7 +92,7 @@ def test_a_forward_jump_of_the_wall_clock_refills_one_burst(node, ch, option):
     declare(ch, **{option: "1/h"})
     publish(ch, b"a1", b"a2", b"a3")
     ch.consume("q", no_ack=True)
-    handle_clock_jump(node.queue("q"), 86_400.0)
+    node.queue("q").notify(ClockJumped(86_400.0))
     node.run()
     assert list(bodies(ch)) == [b"a1", b"a2"]
 
@@ -212,7 +214,7 @@ def test_the_buckets_of_idle_groups_are_forgotten(node, ch):
     publish(ch, *keys(40))
     node.advance(2.0)
     publish(ch, *keys(20, b"new"))
-    assert len(node.queue("q").groups.rate_limit._buckets) == 20
+    assert len(node.queue("q").find(MessageGroups).rate_limit._buckets) == 20
 
 
 @needs_interpreted
@@ -222,7 +224,7 @@ def test_the_memory_of_buckets_is_bounded_and_no_message_is_stranded(node, ch, m
     ch.consume("q", no_ack=True)
     for key in keys(30):
         publish(ch, key, key)
-        limit = node.queue("q").groups.rate_limit
+        limit = node.queue("q").find(MessageGroups).rate_limit
         assert len(limit._arrivals) <= len(limit._buckets) <= 10
     assert sum("get a new burst early" in line for line in node.log_lines) == 1
     node.advance(120.0)
@@ -245,9 +247,9 @@ def test_many_groups_are_woken_in_batches(node, ch, is_lifted):
         node.now += 1.0
         node.pass_deadline()
         node.node.end_turn(node.now)
-    assert 26 <= node.queue("q").groups.blocked_count < 30
+    assert 26 <= node.queue("q").find(MessageGroups).blocked_count < 30
     node.advance(0.1)
-    assert node.queue("q").groups.blocked_count == 0
+    assert node.queue("q").find(MessageGroups).blocked_count == 0
 
 
 # Changes.
@@ -277,7 +279,7 @@ def test_a_new_rate_applies_at_once_and_grants_no_burst(node, ch):
     clear_policy(node.broker, "/", "p")
     node.run()
     assert len(taken(ch)) == 4
-    assert (node.queue("q").rate_limit, node.queue("q").needs_message_checks) == (None, False)
+    assert (rate_limit_of(node.queue("q")), node.queue("q").needs_message_checks) == (None, False)
 
 
 @pytest.mark.parametrize("prefix", ["", "group-"])

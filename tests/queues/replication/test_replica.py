@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, TERM_BITS
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replica import Replica
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
@@ -44,17 +43,14 @@ class Mirror:
         assert self.line.log is not None
         self.line.log.observer = self.copy
         self.copy.start_replicating([])
-        queue.step_down()
+        queue.end_serving()
         self.copy.step_down([])
         open_ledger(queue, 0)
 
     def put(self, index: int, *, deliveries: int = 0) -> None:
         """Replicate a message from the leader."""
         body = b"%d" % index
-        queue = self.line.queue
-        role, queue.role = queue.role, REMOTE_LEADER
         self.copy.put(make_message(body), index, 0, deliveries)
-        queue.role = role
         self.expected[index] = (body, deliveries)
 
     def drop(self, first: int, last: int) -> None:
@@ -93,6 +89,7 @@ class Mirror:
         The clients acknowledge the first `done` of them, and requeue the others. Return the held
         indexes that the replica had.
         """
+        self.line.queue.begin_serving()
         found = self.copy.promote(1, held)
         open_ledger(self.line.queue, held_count(self.line.queue) + len(found))
         for index, entry in found.items():
@@ -254,7 +251,7 @@ def test_a_demoted_leader_frees_all_memory_except_its_replica(bytes_max: int) ->
     queue = mirror.node.queue("q")
     held = release_queue(core(mirror.node.node), queue)
     assert len(held) == 5
-    queue.step_down()
+    queue.end_serving()
     mirror.copy.step_down(held)
     assert (mirror.memory.bytes, mirror.memory.evicted_unacked_count) == (mirror.copied_bytes(), 0)
     assert mirror.copy.journal_bytes == mirror.copied_bytes()

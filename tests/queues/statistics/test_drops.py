@@ -1,5 +1,6 @@
 """Rate-limited logging of messages that are dropped without a configured reason."""
 
+from amqbroker.queues.assembly import FEATURES
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.statistics import drops, reasons
 
@@ -13,7 +14,7 @@ def lines(context):
 
 
 def test_the_first_drop_is_logged_at_once_and_a_burst_is_summarised():
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     for _ in range(4160):
         drop(context)
     context.now += drops.INTERVAL_MIN_S
@@ -24,7 +25,7 @@ def test_the_first_drop_is_logged_at_once_and_a_burst_is_summarised():
 
 
 def test_a_day_of_constant_drops_logs_few_lines():
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     for second in range(0, 86_400, 5):
         context.now = second
         drop(context)
@@ -33,7 +34,7 @@ def test_a_day_of_constant_drops_logs_few_lines():
 
 
 def test_drop_log_lines_and_series_are_bounded_across_exchanges():
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     for number in range(2 * drops.SERIES_MAX):
         drop(context, f"x{number}")
     assert len(lines(context)) == drops.LINES_PER_MINUTE_MAX
@@ -41,7 +42,7 @@ def test_drop_log_lines_and_series_are_bounded_across_exchanges():
 
 
 def test_a_drop_series_ends_after_an_hour_without_drops():
-    context = QueueContext()
+    context = QueueContext(FEATURES)
     drop(context)
     context.now += drops.SERIES_END_S
     context.ledger.drops.review(context)

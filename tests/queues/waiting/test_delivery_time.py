@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Tx
 
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.stored_state import delete_state, state_names
+from amqbroker.queues.waiting.schedule import Schedule
 from tests.queues.waiting.groups import bodies
 from tests.queues.waiting.retries import consumer
 from tests.support.admin.memory_command import Command
@@ -64,7 +65,7 @@ def test_a_past_time_or_a_value_that_is_no_integer_means_now(node):
     for time in [None, 0, 7, -(1 << 63), in_ms(node, 0), *unreadable]:
         send(ch, b"", time)
         assert ch.get_bodies("q") == [b""]
-    assert node.queue("q").schedule.unreadable_count == len(unreadable)
+    assert node.queue("q").find(Schedule).unreadable_count == len(unreadable)
     assert sum(f"header '{HEADER}'" in line for line in node.log_lines) == 1
 
 
@@ -87,10 +88,10 @@ def test_the_later_of_two_headers_decides(node, eta_s, time_s):
 def test_the_queue_returns_to_the_fast_path_once_it_is_empty(node, arguments):
     ch, _ = declare(node, arguments), consumer(node)
     schedule(node, ch, -1)
-    assert node.queue("q").schedule is None
+    assert node.queue("q").find(Schedule) is None
     schedule(node, ch, 60)
     node.advance(61)
-    assert node.queue("q").schedule is None
+    assert node.queue("q").find(Schedule) is None
     assert node.queue("q").needs_message_checks == bool(arguments)
     assert node.queue("q").unacked_count == 2
 
@@ -168,7 +169,7 @@ def test_a_released_message_does_not_wait_again_after_a_requeue(fails_over):
     cluster.advance(61.0)
     assert ch.get_bodies("q") == [b"60"]
     cluster.advance(0.1)
-    assert queue(cluster, queue(cluster, "c").leader).schedule is None
+    assert queue(cluster, queue(cluster, "c").leader).find(Schedule) is None
 
 
 @pytest.mark.long

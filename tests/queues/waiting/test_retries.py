@@ -10,8 +10,9 @@ from amqbroker.core.definitions.policy_changes import clear_policy
 from amqbroker.management.listings.queues import QUEUES
 from amqbroker.management.policies import set_policy
 from amqbroker.management.search.results import describe
-from amqbroker.queues.limits.ttl import handle_clock_jump
+from amqbroker.queues.events import ClockJumped
 from amqbroker.queues.state_names import DELAYED
+from amqbroker.queues.waiting.retries import retries_of
 from tests.queues.waiting.retries import WAITING, policy
 from tests.support.audit import hold
 from tests.support.budgets import SHARE
@@ -38,10 +39,10 @@ def fail(node, ch, count, arguments=WAITING):
 def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     fail(node, ch, 3)
     queue = node.queue("q")
-    assert waiting_lists(node) == [queue.retries]
+    assert waiting_lists(node) == [retries_of(queue)]
     node.advance(1.1)
     assert (queue.ready_count(), queue.retrying_count()) == (3, 0)
-    assert (queue.retries, waiting_lists(node)) == (None, [])
+    assert (retries_of(queue), waiting_lists(node)) == (None, [])
     node.advance(1.0)
     assert node.broker.timers.next_deadline() is None
 
@@ -60,7 +61,7 @@ def test_due_retries_are_requeued_in_batches(node, ch):
     count = 3 * SHARE
     fail(node, ch, count)
     queue = node.queue("q")
-    queue.retries.make_all_due()
+    retries_of(queue).make_all_due()
     node.pass_deadline()
     node.node.end_turn(node.now)
     assert queue.ready_count() == SHARE
@@ -100,7 +101,7 @@ def test_a_suspension_of_deliveries_is_logged_once(node, ch):
 def test_a_delayed_message_taken_by_index_is_not_requeued_when_due(node, ch):
     fail(node, ch, 2)
     queue = node.queue("q")
-    retries = queue.retries
+    retries = retries_of(queue)
     line_id = queue.line.id
     first = retries.take_by_index(line_id, 0)
     assert (first.message.body, first.outstanding, queue.retrying_count()) == (b"0", False, 1)
@@ -114,7 +115,7 @@ def test_a_delayed_message_taken_by_index_is_not_requeued_when_due(node, ch):
     assert third.message.body == b"2"
     hold(ch, node, third)
     node.advance(0.6)
-    assert (queue.ready_count(), queue.retries) == (1, None)
+    assert (queue.ready_count(), retries_of(queue)) == (1, None)
     assert retries.take_by_index(line_id, 1) is None
     node.core_channel(ch).unacked.take_all()
     queue.remove_unacked(first)
@@ -203,14 +204,14 @@ def test_a_changed_backoff_caps_the_current_delays(node, ch, change, left_s):
 def test_a_forward_clock_jump_shortens_retry_delays_by_the_same_amount(node, ch):
     fail(node, ch, 1)
     queue = node.queue("q")
-    handle_clock_jump(queue, -100.0)
-    handle_clock_jump(queue, 0.7)
+    queue.notify(ClockJumped(-100.0))
+    queue.notify(ClockJumped(0.7))
     node.advance(0.2)
     assert queue.retrying_count() == 1
     node.advance(0.2)
     ch.nack(ch.must_get("q").tag)
     node.run()
-    handle_clock_jump(queue, 3600.0)
+    queue.notify(ClockJumped(3600.0))
     assert queue.ready_count() == 1
 
 

@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.waiting.schedule import Schedule
 from tests.queues.waiting.groups import GROUPS
 from tests.queues.waiting.retries import RETRIES, consumer, policy
 from tests.support.admin.memory_command import Command
@@ -111,7 +112,7 @@ def test_due_tasks_stay_in_the_ready_list_if_nothing_behind_them_can_expire(any_
     ch = served(any_node, TTL)
     schedule(any_node, ch, 10, -1, 11, 12)
     any_node.advance(13.0)
-    assert any_node.queue("q").schedule.due_tasks.entries.count == 1
+    assert any_node.queue("q").find(Schedule).due_tasks.entries.count == 1
     assert ch.get_bodies("q") == [b"10", b"11", b"12"]
 
 
@@ -206,7 +207,7 @@ def test_paged_out_due_tasks_keep_their_order(limit):
     node.advance(161.0)
     schedule(node, ch, -1, -2)
     press(node)
-    tasks = node.queue("q").schedule.due_tasks.held_entries()
+    tasks = node.queue("q").find(Schedule).due_tasks.held_entries()
     assert sum(task.message.is_evicted() for task in tasks) > 100
     assert list(work(slow_worker(ch), 150)) == list(range(10, 160))
 
@@ -220,7 +221,7 @@ def test_due_tasks_that_were_read_ahead_are_not_evicted_again():
     press(node)
     assert list(work(slow_worker(ch), 1)) == [10]
     press(node)
-    tasks = node.queue("q").schedule.due_tasks.held_entries()
+    tasks = node.queue("q").find(Schedule).due_tasks.held_entries()
     assert [task.message.is_evicted() for task in tasks] == [False] * 8
 
 

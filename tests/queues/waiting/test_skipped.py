@@ -7,7 +7,8 @@ from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.move_scan import FOUND, QueueScan
 from amqbroker.queues.state_names import READY, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
-from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE
+from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE, SkippedMessages
 from amqbroker.runtime.scheduler import WORK_PER_TURN
 from tests.queues.waiting.groups import GROUPS, bodies
 from tests.support.budgets import SHARE
@@ -33,7 +34,7 @@ def skip_most(node, arguments=None, properties=None):
         move.send_batch(1, 1)
         node.run()
     node.advance(0.1)
-    assert node.queue("q").skipped.entries.count == COUNT
+    assert node.queue("q").find(SkippedMessages).entries.count == COUNT
     return ch, move
 
 
@@ -100,9 +101,15 @@ def test_a_blocked_message_expires_while_others_are_skipped(node, ch):
     move = begin(node, "q", "other", routing_key="none")
     move.send_batch(1, 2)
     queue = node.queue("q")
-    assert (queue.groups.entries.count, queue.skipped.entries.count) == (1, 1)
+    assert (queue.find(MessageGroups).entries.count, queue.find(SkippedMessages).entries.count) == (
+        1,
+        1,
+    )
     node.advance(1.1)
-    assert (queue.groups.entries.count, queue.skipped.entries.count) == (0, 1)
+    assert (queue.find(MessageGroups).entries.count, queue.find(SkippedMessages).entries.count) == (
+        0,
+        1,
+    )
     move.end()
     ch.ack(first.tag)
     assert ch.get_bodies("q") == [b"c", b"d"]
@@ -143,7 +150,7 @@ def test_a_new_group_header_returns_the_waiting_messages_in_batches(node, state,
     assert node.queue("q").line.ready.count == SHARE + 1
     assert ch.must_get("q", no_ack=True).body == MANY[0]
     node.advance(0.1)
-    assert node.queue("q").skipped is None
+    assert node.queue("q").find(SkippedMessages) is None
     entries = node.queue("q").line.ready.first(len(MANY))
     assert [entry.message.body for entry in entries] == [*MANY[1:], b"later"]
 
@@ -153,5 +160,5 @@ def test_a_move_sees_the_messages_that_are_still_returning(node):
     scan = QueueScan(node.queue("q"))
     while scan.step() != FOUND:
         pass
-    assert (scan.current.message.body, node.queue("q").skipped) == (MANY[0], None)
+    assert (scan.current.message.body, node.queue("q").find(SkippedMessages)) == (MANY[0], None)
     scan.end()

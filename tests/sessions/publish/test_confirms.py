@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.queues.limits.admission import REFUSED
+from amqbroker.queues.feature import REFUSED
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.wire.outbox import Outbox
 from tests.sessions.publish.written_confirms import written_confirms

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
 from tests.sim.bad_disks.definitions import Definitions
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE
@@ -138,7 +137,7 @@ class Run(runs.Run):
             if not len(placement.replicas) == len(set(in_sync) - {None}) == REPLICAS:
                 names = [each.name if each else "a ghost" for each in in_sync]
                 return f"{queue.name} has {len(placement.replicas)} replicas, in sync: {names}"
-            if placement.leader == node.id and queue.role == REMOTE_LEADER:
+            if placement.leader == node.id and not queue.is_served():
                 return f"{node.name} does not lead {queue.name}, although it is chosen"
         if broker.cluster.queue_leaders.under_replicated_queues:
             return f"{node.name} leads queues that lack replicas"

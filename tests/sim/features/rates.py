@@ -4,7 +4,6 @@ from typing import NamedTuple
 
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.remote.remote_sessions import term_of
 from tests.sim.features.operator import Operator
 from tests.support.peer import Peer
@@ -67,7 +66,7 @@ class RateOperator(Operator):
     def _watch_leaders(self):
         for node in self.cluster.up():
             queue = node.node.broker.vhosts["/"].queues[self.queue.name]
-            if queue.role != REMOTE_LEADER:
+            if queue.is_served():
                 self.leaders.add((node.node, term_of(queue)))
 
     def delivered(self, queue, record):

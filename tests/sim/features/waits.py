@@ -5,7 +5,7 @@ the times at which the nodes intend to release the messages instead.
 """
 
 from amqbroker.queues.delayed_exchange.delay_headers import deadline_ms
-from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.waiting.retries import retries_of
 
 # Deadlines are rounded to milliseconds.
 ROUNDING_S = 0.002
@@ -16,24 +16,24 @@ def check_waits(cluster, ledger):
     for node in cluster.up():
         broker = node.node.broker
         for queue in broker.vhosts["/"].queues.values():
-            if queue.retries is not None and queue.rules.backoff is not None:
+            if retries_of(queue) is not None and queue.rules.backoff is not None:
                 _check_retries(queue, broker.context.now)
         for queue in broker.vhosts["/"].delay_queues.values():
-            if queue.role != REMOTE_LEADER and node.name in cluster.register.members:
+            if queue.is_served() and node.name in cluster.register.members:
                 for entry in queue.line.ready.entries():
                     _check_delay(entry, ledger.records[entry.message.body], broker.context)
 
 
 def _check_retries(queue, now):
     """Check that jitter keeps each delay within its percentage, the minimum and the maximum."""
-    if queue.retries._uncapped is not None:
+    if retries_of(queue)._uncapped is not None:
         # The backoff has just changed, and the end of the turn applies it.
         return
     backoff = queue.rules.backoff
-    for entry in queue.retries.held_entries():
+    for entry in retries_of(queue).held_entries():
         plain_ms = max(backoff.delay_ms(entry.deliveries, each) for each in (False, True))
         longest_ms = min(plain_ms * (1 + backoff.jitter_percent / 100), backoff.limit_ms)
-        left_s = queue.retries.due_at(entry) - now
+        left_s = retries_of(queue).due_at(entry) - now
         assert left_s <= longest_ms / 1000 + ROUNDING_S, f"a retry waits {left_s:.3f} s"
         # An operator can end a delay early, so the due time does not show how long it was.
         delay_ms = backoff.with_jitter(plain_ms, entry.queue_id, entry.index, entry.deliveries)

@@ -1,7 +1,6 @@
 """Streams with random options, their clients, and the checks at the end of a run."""
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.placement import LEADER
 from tests.sim.features.ledger import RecordingDisk
 from tests.sim.parts import Part
 from tests.sim.streams.clients import (
@@ -109,7 +108,7 @@ class Streams(Part):
         for node in self.cluster.up():
             vhost = node.node.broker.vhosts.get("/")
             queue = vhost and vhost.queues.get(history.name)
-            if queue and queue.role == LEADER and queue.placement and queue.placement.eligible:
+            if queue and queue.is_replicated_leader() and queue.placement.eligible:
                 first = queue.stream.storage.first_offset()
                 history.removed_alone_until = max(history.removed_alone_until, first)
 

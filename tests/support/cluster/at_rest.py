@@ -19,9 +19,10 @@ from amqbroker.cluster.transport.messages.claim import RemoteClaim
 from amqbroker.cluster.transport.messages.settle import Settlement
 from amqbroker.core.cluster_api import Spoolable
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
+from amqbroker.queues.deduplication.cache import deduplication_of
 from amqbroker.queues.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote.leader_changes import Claim
 from amqbroker.sessions.remote.remote_sessions import RemoteCommand
@@ -95,8 +96,8 @@ def _as_scheduled(queue, place, content, expires_at, deliveries):
     (line,) = [each for each in queue.lines() if each.id == queue.id + priority]
     entry = QueueEntry(line.log.observer.entries[index].message, line, index)
     entry.expires_at = expires_at
-    if queue.schedule is not None:
-        queue.schedule.correct_deadline(entry)
+    if queue.find(Schedule) is not None:
+        queue.find(Schedule).correct_deadline(entry)
     return content, entry.expires_at, deliveries
 
 
@@ -203,10 +204,10 @@ def check_accounts(cluster):
                 written = len(copy.entries)
                 assert sum(line.log.live.values()) == written, f"{node.name}: {line.queue.name}"
             is_stream = line.queue.stream is not None
-            is_copy = copy is not None and (is_stream or line.queue.role == REMOTE_LEADER)
+            is_copy = copy is not None and (is_stream or not line.queue.is_served())
             entries += copy.entries.values() if is_copy else line.ready.entries()
         for queue in broker.all_queues():
-            entries += [] if queue.deduplication is None else queue.deduplication.entries()
+            entries += [] if deduplication_of(queue) is None else deduplication_of(queue).entries()
         loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
         cost = sum({id(message): message.cost for message in loaded}.values())
         streams = [queue.stream for queue in broker.all_queues() if queue.stream is not None]

@@ -7,7 +7,6 @@ from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.register import Member
 from amqbroker.cluster.pace import STEPS_PER_TURN
 from amqbroker.node import Node
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.registry import registry_of
 from tests.support.store.keys import DiskKeys
 from tests.support.transports import WALL_AT_ZERO, Broker, NodeBroker
@@ -278,7 +277,7 @@ class MemoryCluster(Broker):
         brokers = [node.node.broker for node in self.up()]
         return any(
             queue.placement is not None
-            and all(broker.queues_by_id[queue.id].role == REMOTE_LEADER for broker in brokers)
+            and all(not broker.queues_by_id[queue.id].is_served() for broker in brokers)
             for queue in brokers[0].queues_by_id.values()
         )
 

@@ -4,7 +4,6 @@ from pamqp.commands import Basic
 
 from amqbroker.management.parameters import set_global_parameter
 from amqbroker.management.policies import clear_policy, set_policy
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.links.network import Network, controller_of, nodes_of
 from tests.support.messages import Message
 from tests.support.node import items
@@ -65,7 +64,7 @@ class Sites(Network):
         [leader] = [
             node
             for node in nodes_of(self.sites[name])
-            if node.node.broker.vhosts["/"].queues[queue].role != REMOTE_LEADER
+            if node.node.broker.vhosts["/"].queues[queue].is_served()
         ]
         return leader
 
