@@ -9,7 +9,8 @@
     `redelivered` flags                         exact                   set up to the horizon
 
 Leases and flags are not handled here. They go into the final records (`Node.stop`) or to the next
-leader (cluster/leadership/handover_state.py). New state belongs in queues/stored_state.py.
+leader (cluster/leadership/handover_state.py). A feature loads and saves its own state, in
+response to `Started` and `Saving` (queues/events.py).
 """
 
 from __future__ import annotations

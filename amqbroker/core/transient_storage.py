@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.dead_letters.backlog import loading_dead_letters
+from amqbroker.queues.dead_letters.public import loading_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.transient_messages import store_transient

@@ -19,8 +19,7 @@ from amqbroker.management.errors import (
 from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.management.lookup import check_name
 from amqbroker.queues.queue import Queue, QueueHost
-from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError, stream_of
-from amqbroker.queues.streams.subscription import FIRST, NEXT
+from amqbroker.queues.streams.public import FIRST, NEXT, NamedOffset, Stream, StreamError, stream_of
 from amqbroker.runtime import log
 
 

@@ -20,7 +20,7 @@ from pamqp.base import Frame
 
 from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.limits.length_limits import has_excess_on_disk
+from amqbroker.queues.limits.public import has_excess_on_disk
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire.commands import Method
 

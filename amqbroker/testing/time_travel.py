@@ -9,7 +9,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from amqbroker.queues.limits.idle_timeout import IdleTimeout
+from amqbroker.queues.limits.public import IdleTimeout
 from amqbroker.server.loop.runner import Runner
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
 from amqbroker.testing.broker_thread import BrokerThread

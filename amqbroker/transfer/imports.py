@@ -15,15 +15,15 @@ from mypy_extensions import i64
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.errors import AmqpError
 from amqbroker.message import MOVED, Message
-from amqbroker.queues.dead_letters.headers import (
+from amqbroker.queues.dead_letters.public import (
     demote_marker,
     has_dead_letter_marker,
     history_of,
 )
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.feature import FROM_LINK, REFUSED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.admission import NEVER, fits, verdict
+from amqbroker.queues.limits.public import NEVER, fits, verdict
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, Upload

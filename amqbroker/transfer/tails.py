@@ -13,7 +13,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters.headers import origin_of
+from amqbroker.queues.dead_letters.public import origin_of
 from amqbroker.queues.taps import Tap, observe_arrivals
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.transfer.packed_messages import pack_prefix

@@ -38,8 +38,7 @@ from amqbroker.core.requesters import Requester
 from amqbroker.errors import ChannelException
 from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
-from amqbroker.queues.streams.stamps import OFFSET_HEADER
-from amqbroker.queues.streams.subscription import FIRST
+from amqbroker.queues.streams.public import FIRST, OFFSET_HEADER
 from amqbroker.server.loop.time_slices import drained
 from amqbroker.sessions.access.permissions import TOPIC
 from amqbroker.sessions.flow.publish_limits import may_publish

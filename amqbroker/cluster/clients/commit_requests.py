@@ -28,7 +28,7 @@ from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
-from amqbroker.queues.limits.admission import fits
+from amqbroker.queues.limits.public import fits
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client

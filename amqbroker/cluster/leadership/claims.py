@@ -31,10 +31,10 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClaimsApi
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.streams.subscription import name_of
+from amqbroker.queues.streams.public import name_of
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import remote_sessions, revoked
 from amqbroker.sessions.remote.leader_changes import Claim, detach

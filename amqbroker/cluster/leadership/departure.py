@@ -26,7 +26,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
-from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
+from amqbroker.queues.dead_letters.public import blocked_dead_letters
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in, oldest_index

@@ -36,14 +36,14 @@ from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.recovery.orphans import adopt_orphans
 from amqbroker.core.serving import save_serving
 from amqbroker.core.transient_storage import held_entries
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication import non_durable
 from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.replication.horizon import forget_horizons
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import Replica, attach
-from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.streams.public import stream_of
 from amqbroker.sessions.registry import registry_of
 from amqbroker.sessions.remote import leader_changes
 

@@ -34,7 +34,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog, ensure_dead_letters
+from amqbroker.queues.dead_letters.public import DeadLetterBacklog, ensure_dead_letters
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX

@@ -33,8 +33,8 @@ from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach
-from amqbroker.queues.streams.stream import stream_of
-from amqbroker.queues.waiting.schedule import Schedule
+from amqbroker.queues.streams.public import stream_of
+from amqbroker.queues.waiting.public import Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
 from amqbroker.transfer.leases import SavedLease, leases_of

@@ -31,7 +31,7 @@ from amqbroker.core.serving import load_serving
 from amqbroker.errors import lost_queue_text
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.consumers import ConsumerRecord
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import restore_eta
@@ -53,9 +53,8 @@ from amqbroker.queues.replication.non_durable import was_consumed
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.streams.stream import Stream, stream_of
-from amqbroker.queues.waiting.groups import MessageGroups
-from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.streams.public import Stream, stream_of
+from amqbroker.queues.waiting.public import MessageGroups, retries_of
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume import settling

@@ -70,7 +70,7 @@ from amqbroker.queues.replication.placement import (
     offsets_from,
 )
 from amqbroker.queues.rules.settings import Settings
-from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.streams.public import stream_of
 from amqbroker.runtime import log
 
 # A replica whose node has been absent for this long is moved to another node, if a spare node is

@@ -21,7 +21,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.streams.public import stream_of
 
 # The conditions of a replica.
 TRUSTED: Final = 0  # it has everything that its node has acknowledged

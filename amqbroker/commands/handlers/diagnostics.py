@@ -23,7 +23,7 @@ from amqbroker.management.search.collectors import FirstMatches, Match
 from amqbroker.management.search.results import holder_of
 from amqbroker.management.search.walk import Search
 from amqbroker.queues.state_names import UNACKNOWLEDGED
-from amqbroker.queues.waiting.groups import blocked_groups
+from amqbroker.queues.waiting.public import blocked_groups
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect
 from amqbroker.transfer.selection import Selection

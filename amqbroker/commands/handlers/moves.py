@@ -56,7 +56,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DELAYED, SCHEDULED
 from amqbroker.queues.states import ALL
 from amqbroker.queues.stored_state import owns_state
-from amqbroker.queues.waiting.schedule import Schedule
+from amqbroker.queues.waiting.public import Schedule
 from amqbroker.server.auth.checks import SERVICE_FAILED
 from amqbroker.server.loop.runner import Runner
 from amqbroker.sessions.access.permissions import locked_error

@@ -54,7 +54,7 @@ from amqbroker.message import Message
 from amqbroker.queue_options import QUORUM
 from amqbroker.queues import states
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
-from amqbroker.queues.waiting.retries import retry_now
+from amqbroker.queues.waiting.public import retry_now
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import TimeSlices, drained
 

@@ -25,13 +25,13 @@ from amqbroker.management.plans.losses import (
 )
 from amqbroker.management.search.collectors import Collector
 from amqbroker.management.search.walk import Search
-from amqbroker.queues.dead_letters.backlog import has_waiting_dead_letters
-from amqbroker.queues.limits.length_limits import limited_size
+from amqbroker.queues.dead_letters.public import has_waiting_dead_letters
+from amqbroker.queues.limits.public import limited_size
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import NO_LIMIT, Rules
 from amqbroker.queues.state_names import DEAD_LETTERING, STATES, UNACKNOWLEDGED
 from amqbroker.queues.states import count_in
-from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.streams.public import stream_of
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
 

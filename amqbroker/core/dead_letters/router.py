@@ -49,22 +49,23 @@ from amqbroker.core.dead_letters.warnings import DeadLetterWarnings
 from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import link_ids
-from amqbroker.queues.dead_letters.backlog import (
+from amqbroker.queues.dead_letters.public import (
+    AWAITED,
+    COPIED,
+    DIED,
+    NO_ATTEMPTS,
+    DeadLetter,
     DeadLetterBacklog,
+    DeadLetterBuilder,
+    DeadLetterCheckpoint,
+    Death,
     blocked_dead_letters,
     ensure_dead_letters,
     is_draining,
     loading_dead_letters,
-)
-from amqbroker.queues.dead_letters.checkpoint import (
-    AWAITED,
-    COPIED,
-    DIED,
-    DeadLetterCheckpoint,
+    save_dead_letters,
     store_record,
 )
-from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadLetterBuilder, Death
-from amqbroker.queues.dead_letters.resumption import save_dead_letters
 from amqbroker.queues.discard import (
     DEAD_LETTER_COST,
     DROP_REASONS,
@@ -76,14 +77,13 @@ from amqbroker.queues.discard import (
 )
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.feature import IGNORE_LIMITS, REFUSED, RESENT
-from amqbroker.queues.limits.admission import NEVER, fits, verdict
-from amqbroker.queues.limits.ttl import expect_expiry
+from amqbroker.queues.limits.public import NEVER, expect_expiry, fits, verdict
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.statistics.reasons import Reason
-from amqbroker.queues.waiting.retries import attempts_of
+from amqbroker.queues.waiting.public import attempts_of
 from amqbroker.runtime.scheduler import (
     Budget,
     Phase,

@@ -10,11 +10,15 @@ from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.exchanges.base import Exchange
 from amqbroker.exchanges.delayed import DelayedExchange
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters.headers import DeadLetter
-from amqbroker.queues.delayed_exchange.delay_headers import has_only_delay, requested_delay_ms
-from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms, without_deadline_header
+from amqbroker.queues.dead_letters.public import DeadLetter
+from amqbroker.queues.delayed_exchange.public import (
+    has_only_delay,
+    remaining_delay_ms,
+    requested_delay_ms,
+    without_deadline_header,
+)
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.ttl import expect_expiry
+from amqbroker.queues.limits.public import expect_expiry
 from amqbroker.queues.statistics import reasons
 from amqbroker.wire.addresses import (
     BCC_FIELD,

@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.queues.dead_letters.backlog import ensure_dead_letters
-from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
+from amqbroker.queues.dead_letters.public import DIED, DeadLetterCheckpoint, ensure_dead_letters
 from amqbroker.queues.discard import DEAD_LETTER_COST
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries

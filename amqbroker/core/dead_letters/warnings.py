@@ -13,7 +13,7 @@ from amqbroker.queues.statistics.drops import LineBudget
 from amqbroker.runtime import log
 
 if TYPE_CHECKING:
-    from amqbroker.queues.dead_letters.headers import DeadLetter
+    from amqbroker.queues.dead_letters.public import DeadLetter
     from amqbroker.queues.queue import Queue
 
 # The maximum number of warnings that are remembered to avoid repeating them.

@@ -20,7 +20,7 @@ from amqbroker.core.definitions.settings_changes import record_priorities
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import Policies, Policy
-from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.waiting.public import retries_of
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,

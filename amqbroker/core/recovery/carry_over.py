@@ -13,11 +13,9 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.held_messages import HeldMessage
-from amqbroker.queues.rates.delivery_rate import WHOLE_QUEUE
-from amqbroker.queues.rates.queue_rate import rate_limit_of
+from amqbroker.queues.rates.public import WHOLE_QUEUE, rate_limit_of
 from amqbroker.queues.record import QueueRecord
-from amqbroker.queues.waiting.groups import MessageGroups
-from amqbroker.queues.waiting.retries import ensure_retries
+from amqbroker.queues.waiting.public import MessageGroups, ensure_retries
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry

@@ -17,7 +17,7 @@ from amqbroker.core.recovery.restore_messages import restore_messages
 from amqbroker.core.recovery.startup_damage import report_unreplicated_queues
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.queue import Queue
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import local_key, write_local_record

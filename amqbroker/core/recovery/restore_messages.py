@@ -5,9 +5,9 @@ from __future__ import annotations
 from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
 from amqbroker.core.serving import load_serving
 from amqbroker.message import Entry
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.ttl import trust_stored_deadline
+from amqbroker.queues.limits.public import trust_stored_deadline
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
@@ -15,7 +15,7 @@ from amqbroker.queues.replication.horizon import restore_horizon
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.streams.stream import stream_of
+from amqbroker.queues.streams.public import stream_of
 
 
 def restore_messages(

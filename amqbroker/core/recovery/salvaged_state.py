@@ -5,7 +5,7 @@ from __future__ import annotations
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.streams.stamps import offset_of, time_of
+from amqbroker.queues.streams.public import offset_of, time_of
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import write_local_record
 from amqbroker.store.recovery.replay import Recovered

@@ -14,11 +14,11 @@ from mypy_extensions import i64
 
 from amqbroker.core.names import queue_resource
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
-    from amqbroker.queues.deduplication.cache import DeduplicationCache
+    from amqbroker.queues.deduplication.public import DeduplicationCache
 
 CONNECTION_BYTES: Final = 4_500
 # The memory that OpenSSL uses for one TLS connection.

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
-from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog, loading_dead_letters
+from amqbroker.queues.dead_letters.public import DeadLetterBacklog, loading_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.memory import SEGMENT_BYTES_MIN, SPILL_WRITES_MAX, HeldIndexes, Memory
 from amqbroker.queues.replication.replica import Replica, sole_owner

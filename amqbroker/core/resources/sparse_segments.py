@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import WRITTEN, Entry
-from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
+from amqbroker.queues.dead_letters.public import DeadLetterBacklog
 from amqbroker.queues.due_times import has_due_times
 from amqbroker.queues.paging.memory import READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.runtime.scheduler import Budget, Job

@@ -27,7 +27,7 @@ from amqbroker.queues.rules.arguments import (
 )
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.rules.policies import effective_definition
-from amqbroker.queues.streams.queue_type import STREAM_TYPE
+from amqbroker.queues.streams.public import STREAM_TYPE
 from amqbroker.queues.types import CLASSIC_TYPE, register, type_named, type_of
 from amqbroker.releases import release_for_argument
 from amqbroker.runtime.scheduler import Budget

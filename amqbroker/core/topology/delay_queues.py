@@ -17,7 +17,7 @@ from amqbroker.core.definitions import encoding
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
-from amqbroker.queues.delayed_exchange.delays import round_delay, with_jitter_margin
+from amqbroker.queues.delayed_exchange.public import round_delay, with_jitter_margin
 from amqbroker.queues.queue import Queue
 
 if TYPE_CHECKING:

@@ -7,9 +7,8 @@ from typing import Final
 from amqbroker.management.findings.kinds import PAUSED
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rates.queue_rate import rate_limit_of
-from amqbroker.queues.waiting.groups import MessageGroups
-from amqbroker.queues.waiting.retries import retries_of
+from amqbroker.queues.rates.public import rate_limit_of
+from amqbroker.queues.waiting.public import MessageGroups, retries_of
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 
 NAME_IN_USE: Final = "another consumer with the same name is active"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from amqbroker.queues.dead_letters.headers import (
+from amqbroker.queues.dead_letters.public import (
     MARKER_HEADER,
     MOVED_FIELD,
     X_DEATH,

@@ -13,16 +13,15 @@ from amqbroker.management.findings.queue_problems import (
     Problem,
 )
 from amqbroker.management.findings.queue_purposes import DELAYS, REPLIES, WORK, purpose_of
-from amqbroker.queues.dead_letters.backlog import blocked_dead_letters
-from amqbroker.queues.diagnosis.failures import REPEATS_MIN, Failures
-from amqbroker.queues.diagnosis.holds import Holds
+from amqbroker.queues.dead_letters.public import blocked_dead_letters
+from amqbroker.queues.diagnosis.public import REPEATS_MIN, Failures, Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import oldest_age_s, oldest_ready_s
 from amqbroker.queues.statistics import reasons
-from amqbroker.queues.waiting.groups import MessageGroups
+from amqbroker.queues.waiting.public import MessageGroups
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.wire.properties import expiration_ms, priority_of
 

@@ -26,15 +26,15 @@ from amqbroker.management.listings.statistics import (
 from amqbroker.management.values import table_to_json
 from amqbroker.queues import states
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.deduplication.cache import deduplication_of
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.queues.rules.policies import effective_definition
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.statistics.figures import memory_of
 from amqbroker.queues.statistics.name_index import properties_of
-from amqbroker.queues.streams.stream import stream_of
-from amqbroker.queues.waiting.schedule import Schedule
+from amqbroker.queues.streams.public import stream_of
+from amqbroker.queues.waiting.public import Schedule
 
 # The number of samples per queue in a listing: five minutes of history.
 LISTED_SAMPLE_COUNT: Final = 60

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, final
 from amqbroker.exchanges.base import Table
 from amqbroker.management.search.collectors import Collector, Match, Position
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters.headers import DeadLetterBuilder, Death
+from amqbroker.queues.dead_letters.public import DeadLetterBuilder, Death
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import Rules

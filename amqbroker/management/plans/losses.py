@@ -14,13 +14,13 @@ from typing import Any, Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import check_is_leader, find_deletable_queue
 from amqbroker.management.search.collectors import Collector, Match, Position
-from amqbroker.queues.limits.length_limits import excess_under, limited_size, limited_states
+from amqbroker.queues.limits.public import excess_under, limited_size, limited_states
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, Rules
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in, held_count
-from amqbroker.queues.streams import retention
+from amqbroker.queues.streams.public import has_limits
 from amqbroker.transfer.shovels.own_queue import is_shovel_queue
 
 # A limit on bytes that drops more than about this many messages is estimated from their mean size.
@@ -77,7 +77,7 @@ def may_discard(queue: Queue, new: Rules) -> bool:
     """
     old = queue.rules
     if new.queue_type.retains_messages:
-        return retention.has_limits(new) and _limits(new) != _limits(old)
+        return has_limits(new) and _limits(new) != _limits(old)
     if gains_expiry(queue, new):
         return True
     if queue.is_served() and held_count(queue) == 0:

@@ -10,17 +10,16 @@ from typing import Final, NamedTuple, final
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.values import to_json
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters.headers import origin_of
-from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
+from amqbroker.queues.dead_letters.public import origin_of
+from amqbroker.queues.delayed_exchange.public import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import TASK_ID_HEADER, eta_of
-from amqbroker.queues.limits.admission import release_would_displace
+from amqbroker.queues.limits.public import release_would_displace
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting.retries import retries_of
-from amqbroker.queues.waiting.schedule import Schedule
+from amqbroker.queues.waiting.public import Schedule, retries_of
 from amqbroker.store.ranges import Ranges
 from amqbroker.transfer.selection import visible_header
 from amqbroker.wire.addresses import split_address

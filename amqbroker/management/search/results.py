@@ -12,16 +12,22 @@ from amqbroker.management.findings.idle_consumers import (
 from amqbroker.management.findings.queue_purposes import is_for_delays
 from amqbroker.management.listings.connections import channel_name, describe_client
 from amqbroker.management.search.collectors import Match
-from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
+from amqbroker.queues.delayed_exchange.public import remaining_delay_ms
 from amqbroker.queues.frameworks import ETA_HEADER
 from amqbroker.queues.header_times import time_in
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
-from amqbroker.queues.streams.stamps import offset_of
-from amqbroker.queues.waiting.groups import NO_KEY, MessageGroups, format_key, key_of
-from amqbroker.queues.waiting.retries import retries_of
-from amqbroker.queues.waiting.schedule import NEVER, Schedule
+from amqbroker.queues.streams.public import offset_of
+from amqbroker.queues.waiting.public import (
+    NEVER,
+    NO_KEY,
+    MessageGroups,
+    Schedule,
+    format_key,
+    key_of,
+    retries_of,
+)
 from amqbroker.sessions.channel import Channel
 from amqbroker.transfer.leases import Leases
 from amqbroker.transfer.moves import Move

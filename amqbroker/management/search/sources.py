@@ -13,11 +13,9 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import READY, SCHEDULED, STATES, UNACKNOWLEDGED
-from amqbroker.queues.streams.stamps import offset_of
-from amqbroker.queues.streams.storage import offset_in
-from amqbroker.queues.streams.stream import Stream, stream_of
+from amqbroker.queues.streams.public import Stream, offset_in, offset_of, stream_of
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting.schedule import Schedule
+from amqbroker.queues.waiting.public import Schedule
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.sampling import unacknowledged_slices
 from amqbroker.store.format.records import FILE_HEADER_BYTES

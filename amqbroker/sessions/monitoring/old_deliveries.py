@@ -11,12 +11,11 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
-from amqbroker.queues.diagnosis.holds import Hold, Holds
+from amqbroker.queues.diagnosis.public import Hold, Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import eta_of, is_dramatiq_delay_queue
 from amqbroker.queues.header_times import NO_TIME
-from amqbroker.queues.waiting.groups import MessageGroups
-from amqbroker.queues.waiting.retries import until_eta_ms
+from amqbroker.queues.waiting.public import MessageGroups, until_eta_ms
 from amqbroker.sessions.channel import Channel
 
 # Younger deliveries are not examined, so consumers that keep up cost nothing.

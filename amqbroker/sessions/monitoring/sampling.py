@@ -15,8 +15,7 @@ from mypy_extensions import i64
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues.diagnosis.failures import Failures
-from amqbroker.queues.diagnosis.holds import Holds
+from amqbroker.queues.diagnosis.public import Failures, Holds
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL

@@ -19,7 +19,7 @@ from amqbroker.queues.feature import SUCCESSOR
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
-    from amqbroker.queues.deduplication.cache import DeduplicationCache
+    from amqbroker.queues.deduplication.public import DeduplicationCache
     from amqbroker.sessions.channel import Channel
 
 

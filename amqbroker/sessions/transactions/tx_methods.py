@@ -29,7 +29,7 @@ from pamqp.base import Frame
 from amqbroker.errors import journal_failed_error, partial_commit_error, precondition_failed
 from amqbroker.queues.feature import CAPACITY_CHECKED, REFUSED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.ttl import expect_expiry
+from amqbroker.queues.limits.public import expect_expiry
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     TurnExhausted,

@@ -22,7 +22,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.errors import PRECONDITION_FAILED
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.consumers import LINK_ARGUMENT
-from amqbroker.queues.limits.admission import UNLIMITED, room
+from amqbroker.queues.limits.public import UNLIMITED, room
 from amqbroker.queues.link_ids import CONSUMER_ARGUMENT
 from amqbroker.rabbitmq_versions import DELAYS_ACKS
 from amqbroker.sessions.consume.ack_timeouts import TIMEOUT_ARGUMENT

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import Final, final
 
 from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
-from amqbroker.queues.limits.admission import UNLIMITED
+from amqbroker.queues.limits.public import UNLIMITED
 from amqbroker.runtime import log
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection

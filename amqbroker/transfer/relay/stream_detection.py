@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from amqbroker.core.broker import Broker
 from amqbroker.errors import PRECONDITION_FAILED
-from amqbroker.queues.streams.queue_type import STREAM_TYPE
+from amqbroker.queues.streams.public import STREAM_TYPE
 from amqbroker.transfer.relay.connection import PROBE_TAG
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import LinkSpec, Peer, local_queue

@@ -24,7 +24,7 @@ from typing import Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
-from amqbroker.queues.limits.admission import UNLIMITED
+from amqbroker.queues.limits.public import UNLIMITED
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening

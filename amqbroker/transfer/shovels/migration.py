@@ -19,7 +19,7 @@ from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX
 from amqbroker.exchanges.registry import FANOUT
 from amqbroker.queues.context import QueueContext
-from amqbroker.queues.delayed_exchange.delays import with_remaining_delay
+from amqbroker.queues.delayed_exchange.public import with_remaining_delay
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.spec import InvalidLinkError

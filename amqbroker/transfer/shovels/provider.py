@@ -15,7 +15,7 @@ from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import NOT_FOUND
-from amqbroker.queues.streams.subscription import NAME_ARGUMENT
+from amqbroker.queues.streams.public import NAME_ARGUMENT
 from amqbroker.transfer.relay.scripts import (
     RefusedError,
     Script,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from amqbroker.queues.streams.subscription import NAME_ARGUMENT
+from amqbroker.queues.streams.public import NAME_ARGUMENT
 from amqbroker.transfer.relay.spec import (
     DEFAULT_PREFETCH_COUNT,
     DEFAULT_RECONNECT_DELAY_S,

@@ -8,7 +8,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.definitions import encoding
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.progress import Progress
-from amqbroker.queues.streams.subscription import name_of
+from amqbroker.queues.streams.public import name_of
 from amqbroker.wire.tables import decode_table
 
 # Flags for the optional parts.

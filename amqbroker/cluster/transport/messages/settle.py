@@ -8,7 +8,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.queues.header_times import NO_TIME
-from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.queues.waiting.public import NO_KEY
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REQUEUE
 
 # The index that encodes a `ConsumerLeft`.
