@@ -98,7 +98,9 @@ class ChangedQueues(Part):
             for name in messages.QUEUES:
                 queue = node.node.broker.vhosts["/"].queues[name]
                 is_paused, timeout = self.paused[name], self.timeouts[name]
-                assert is_paused in (None, queue.consumers.is_paused), f"{node.name}: {name}"
+                assert is_paused in (None, queue.settings().is_paused), f"{node.name}: {name}"
+                if queue.is_served():
+                    assert queue.consumers.is_paused == queue.settings().is_paused
                 assert timeout in (None, queue.arguments.get(TIMEOUT, 0)), f"{node.name}: {name}"
 
     def healed(self):

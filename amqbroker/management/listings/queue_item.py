@@ -108,7 +108,7 @@ class QueueItem:
         """One of `running`, `paused` and `down`."""
         if not self.queue.is_served():
             return "down"
-        return "paused" if self.queue.consumers.is_paused else "running"
+        return "paused" if self.queue.settings().is_paused else "running"
 
     # Messages.
 

@@ -102,7 +102,7 @@ def _why_held(match: Match) -> str:
 
 
 def _why_ready(queue: Queue) -> str:
-    if queue.consumers.is_paused:
+    if queue.settings().is_paused:
         return "waits because the queue is paused"
     if queue.is_suspended:
         return "waits because too many retries or dead letters have suspended deliveries"
