@@ -4,7 +4,9 @@ from dataclasses import replace
 from functools import partial
 
 from amqbroker.management.errors import ManagementError
+from amqbroker.queues.rates.public import rate_limit_of
 from amqbroker.queues.replication.horizon import WINDOW_DIVISOR
+from amqbroker.queues.waiting.public import MessageGroups
 from tests.model import rules
 from tests.model.node import Node
 from tests.model.queue import DELAYED, DISMISSED, SCHEDULED, UNACKNOWLEDGED, WAITING
@@ -77,7 +79,7 @@ def _set_smallest_horizons(run):
         horizons = [line.horizon for line in queue.lines() if line.horizon is not None]
         for horizon in horizons:
             horizon.review()
-        if queue.groups is None:
+        if queue.find(MessageGroups) is None:
             marks_max[queue.name] = sum(horizon._growth + 1 for horizon in horizons)
     # A delivery pass with the normal budget would withdraw these horizons.
     run.node.memory_node.run()
@@ -87,7 +89,8 @@ def _set_smallest_horizons(run):
 
 def _has_unsaved_tokens(run):
     queues = run.node.node.broker.all_queues()
-    limits = [part.rate_limit for queue in queues for part in (queue, queue.groups) if part]
+    limits = [rate_limit_of(queue) for queue in queues]
+    limits += [groups.rate_limit for queue in queues if (groups := queue.find(MessageGroups))]
     return any(limit.stored().is_changed for limit in limits if limit)
 
 

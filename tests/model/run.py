@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from pamqp.commands import Queue
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
+from amqbroker.queues.deduplication.public import deduplication_of
 from amqbroker.queues.waiting.retries import delay_again, retries_of
 from tests.model.broker import Broker
 from tests.model.channel import Channel
@@ -209,7 +210,8 @@ class Run(Driver):
         entries = [entry for line in lines for entry in line.ready.entries()]
         entries += broker.dead_letters.entries()
         for queue in broker.all_queues():
-            entries += queue.deduplication.entries() if queue.deduplication else []
+            cache = deduplication_of(queue)
+            entries += cache.entries() if cache else []
             entries += [e for part in queue.waiting_lists() for e in part.held_entries()]
         for channel in map(self.node.memory_node.core_channel, self.wires.values()):
             entries += channel.unacked.entries()

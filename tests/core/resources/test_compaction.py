@@ -14,6 +14,7 @@ from amqbroker.core.resources.compaction import (
 )
 from amqbroker.queues.dead_letters.backlog import ensure_dead_letters
 from amqbroker.queues.dead_letters.loader import LOOKUP_BATCH_SIZE, DeadLetterLoader
+from amqbroker.queues.dead_letters.public import loading_dead_letters
 from amqbroker.queues.sorted_entries import CHUNK_MAX
 from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.store.journal.compaction import FILES_MAX
@@ -188,7 +189,7 @@ def test_a_dead_letter_queued_behind_evicted_dead_letters_does_not_block_compact
         ch.reject(tag, requeue=False)
     node.paused = False
     node.run()
-    assert node.queue("q").loading_dead_letters()
+    assert loading_dead_letters(node.queue("q"))
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):

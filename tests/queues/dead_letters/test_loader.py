@@ -7,6 +7,7 @@ from pamqp.commands import Queue
 from pamqp.common import FieldTable
 
 from amqbroker.management.queue_settings import change_queue
+from amqbroker.queues.dead_letters.public import loading_dead_letters
 from amqbroker.queues.paging.memory import SMALL_READ_BYTES
 from amqbroker.queues.paging.page_in import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
 from tests.support.messages import PERSISTENT
@@ -86,7 +87,7 @@ def test_a_crash_restores_dead_letters_that_were_still_being_read(
     ch.nack(tags[-1], multiple=True, requeue=False)
     node.hand_over()
     node.node.end_turn(node.now)
-    assert node.queue("q").loading_dead_letters()
+    assert loading_dead_letters(node.queue("q"))
     node.paused = False
     node.restart(clean=False)
     assert node.queue("q").ready_count() == COUNT
@@ -245,7 +246,7 @@ def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
         ch.reject(tag, requeue=False)
     node.paused = False
     node.run()
-    assert node.queue("q").loading_dead_letters()
+    assert loading_dead_letters(node.queue("q"))
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):
