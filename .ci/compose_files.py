@@ -4,8 +4,6 @@ The services are those of compose_files.toml. Clients use published ports, so th
 them for those of another host.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

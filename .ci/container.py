@@ -8,8 +8,6 @@ minimal Debian with conda-forge's Python stands in for the base image. The engin
 storage and namespaces, and no setting of the host changes.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -5,8 +5,6 @@ Run it from outside the checkout, with the Python of an environment that has amq
     python first_message.py compiled|interpreted
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

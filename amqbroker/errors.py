@@ -8,8 +8,6 @@ code closes the channel or the connection exactly as in RabbitMQ.
 Source: AMQP 0-9-1 section 1.1 (constants), RabbitMQ's `rabbit_framing_amqp_0_9_1`.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 REPLY_SUCCESS: Final = 200

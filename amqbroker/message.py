@@ -6,9 +6,7 @@ These objects exist for every message in memory, so they hold only raw bytes and
 The module also defines the AMQP field values that have no Python equivalent.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -160,14 +158,18 @@ class LateTimestamp:
     def __init__(self, seconds: int) -> None:
         self.seconds = seconds
 
+    @override
     def __eq__(self, other: object) -> bool:
         return isinstance(other, LateTimestamp) and self.seconds == other.seconds
 
+    @override
     def __hash__(self) -> int:
         return hash(self.seconds)
 
+    @override
     def __repr__(self) -> str:
         return f"LateTimestamp({self.seconds})"
 
+    @override
     def __str__(self) -> str:
         return str(self.seconds)

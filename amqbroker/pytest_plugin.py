@@ -8,8 +8,6 @@ accepts the same settings as `amqbroker.testing.broker`:
 `@pytest.mark.amqp_broker(limits={"heartbeat_s": 1})`.
 """
 
-from __future__ import annotations
-
 import sys
 from _thread import start_new_thread
 from collections.abc import Generator, Iterator

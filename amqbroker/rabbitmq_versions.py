@@ -4,8 +4,6 @@ interop/rabbitmq_versions checks these tables against real servers. The entries 
 its source. A version after NEWEST_VERSION is taken to behave like that one.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
@@ -13,7 +11,7 @@ from typing import Final, NamedTuple
 from amqbroker.queue_options import CLASSIC, QUORUM, STREAM
 
 # A major and a minor version number.
-Version = tuple[int, int]
+type Version = tuple[int, int]
 
 OLDEST_VERSION: Final[Version] = (3, 10)
 NEWEST_VERSION: Final[Version] = (4, 4)

@@ -4,8 +4,6 @@ The broker runs in its own process as `python -m amqbroker`, just as users run i
 package is used if there is one, and otherwise this repository.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Draws the CPU times that standard_workloads.py has measured. Requires matplotlib."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import matplotlib as mpl

@@ -3,8 +3,6 @@
 Each function prepares a flow of messages, and returns a step as those of _operations.py do.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 Each function prepares an operation, and returns a step that performs it and says how often.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

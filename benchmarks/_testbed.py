@@ -1,7 +1,5 @@
 """Brokers that take turns in one benchmark run: this build, another build, and RabbitMQ."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import ssl

@@ -8,8 +8,6 @@ which compress badly. They are busy in the first minutes, when each gets a few m
 and then idle. Garbage collection is disabled, because stalls.py measures its pauses.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -41,8 +41,6 @@ latencies and rates back. The brokers' timers are not scaled, so CPU time and by
 are then too high. It does not suit the rows with faults.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -19,8 +19,6 @@ with their data in a temporary directory:
                       while other clients make unrelated changes.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import selectors

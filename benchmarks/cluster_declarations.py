@@ -8,8 +8,6 @@ definitions import brings the cluster up to that many quorum queues, and a clien
 more, one at a time. Both millisecond columns show the total CPU time of all nodes per queue.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -15,8 +15,6 @@ control socket instead.
 Needs Linux. On a busy machine, run this as root, so that the requests have real-time priority.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import os

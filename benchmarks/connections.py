@@ -10,8 +10,6 @@ messages, one at a time. "CPU" is the broker's CPU time. Each end of a connectio
 descriptor, so `ulimit -n` must be somewhat higher than the number of connections.
 """
 
-from __future__ import annotations
-
 import json
 import resource
 import subprocess

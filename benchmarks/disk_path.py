@@ -8,8 +8,6 @@ allocates nothing. To store, it reads the socket, computes the checksum, writes,
 finally deletes the file.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

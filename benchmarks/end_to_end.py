@@ -19,8 +19,6 @@ because a message that is acknowledged before its journal batch is never written
 pages, and nothing on tmpfs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import secrets

@@ -10,8 +10,6 @@ declaration after killing the controller, and a confirmed publish to every queue
 node that leads many.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

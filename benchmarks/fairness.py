@@ -10,8 +10,6 @@ used between a probe and its reply, which is independent of other activity on th
 is the broker's peak memory use.
 """
 
-from __future__ import annotations
-
 import json
 import multiprocessing
 import sys

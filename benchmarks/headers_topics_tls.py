@@ -12,8 +12,6 @@ exchanges and stream filters, each with its floor.
 The brokers take turns, and each cell is a median in µs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

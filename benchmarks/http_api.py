@@ -9,8 +9,6 @@ request. Both are medians over all runs, because other activity on the machine c
 reply. `quiet` is the baseline without an HTTP request.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import sys

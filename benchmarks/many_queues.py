@@ -8,8 +8,6 @@ have 1 KiB, and are published with confirms. The builds take turns, each on a ne
 and each cell is the median of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -13,8 +13,6 @@ With only one type of object in the broker, the growth in resident memory divide
 the cost per object. amqbroker/core/resources/memory_usage.py holds these costs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import resource

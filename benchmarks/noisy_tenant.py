@@ -7,8 +7,6 @@ that flood, and after a restart. Finally, the noisy tenant's first `--drain` mes
 Each step prints one JSON line. The exit code is 1 if the broker's memory exceeds the watermark.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

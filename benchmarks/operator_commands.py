@@ -9,8 +9,6 @@ of any `ctl` process in µs per queue or message, without the start of `ctl`. A 
 a second broker, whose CPU time does not count.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

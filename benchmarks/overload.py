@@ -19,8 +19,6 @@ and have not acknowledged it. A cell passes if
 requirements and the simulated syncs are those of cloud.py. Exits with 1 if this build fails a cell.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -23,8 +23,6 @@ With a single queue, each batch is also published to a queue that is kept short,
            Another consumer must then receive all messages in order.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -14,8 +14,6 @@ read. Each stage is timed separately, and the best of several rounds is reported
   journal            encoding the batch with its CRC, and marking it durable
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -9,8 +9,6 @@ needs Debian's zookeeper. Meanwhile, a connected client in another process times
 If "clients' CPU" is near 100%, they are the bottleneck.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

@@ -17,8 +17,6 @@
              Up to 1.03 is noise.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

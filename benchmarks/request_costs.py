@@ -12,8 +12,6 @@ builds and the floor take turns, and each cell is the median of the rounds.
 a second, and a monitor reads the metrics and all lists in a loop. Its floor has neither of them.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import resource

@@ -17,8 +17,6 @@ Methods of processing each customer's messages in order, with 8 workers and 1,00
 Other brokers are measured only with none, dead letters and partitions.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 import tempfile

@@ -9,8 +9,6 @@ tail  Run W1 and W3 without a tail, and with a full one on their queue or the de
       `--tails none` also measures a release that has no tails.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

@@ -8,8 +8,6 @@ queue. With `--restart`, the broker is killed and restarted before the first tas
 Each step prints one JSON line. The exit code is 1 if a task is early.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

@@ -8,8 +8,6 @@ delay is the longest round trip of another client's passive declaration during t
 files are usually still in the page cache.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

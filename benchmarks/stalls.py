@@ -9,8 +9,6 @@ reported up to 10 ms too short. The total CPU time includes these requests. On a
 this as root: the requesting process then has real-time priority, and reads the CPU time promptly.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import multiprocessing

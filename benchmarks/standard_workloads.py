@@ -14,8 +14,6 @@ pika         one pika publisher that waits for the confirm of each persistent me
 clusters     W3 and W4 on three nodes, with two mirrors and with a quorum queue; needs ZooKeeper
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

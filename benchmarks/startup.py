@@ -9,8 +9,6 @@ first byte of connection.start. "killed" means that the previous broker received
 startup includes crash recovery.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import signal

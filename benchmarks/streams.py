@@ -14,8 +14,6 @@ idle  Gives many streams a few messages each, then passes 1 KiB messages through
       compacted, so use enough traffic to see it shrink.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

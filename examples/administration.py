@@ -3,8 +3,6 @@
 python examples/administration.py        (needs: amqbroker, pika)
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -6,8 +6,6 @@ To run only the worker against an existing broker, from this directory:
 AMQP_URL=amqp://guest:guest@127.0.0.1:5672// celery -A celery_task worker
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

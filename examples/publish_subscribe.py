@@ -3,8 +3,6 @@
 python examples/publish_subscribe.py        (needs: amqbroker, pika)
 """
 
-from __future__ import annotations
-
 import threading
 
 import pika

@@ -3,8 +3,6 @@
 python examples/work_queue.py        (needs: amqbroker, pika)
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 

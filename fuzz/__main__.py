@@ -4,8 +4,6 @@ A seed and a stream number determine a stream, and each failure reports both. Th
 if any stream failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import random

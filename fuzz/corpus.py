@@ -5,8 +5,6 @@ drawn from small pools, so that the frames of a stream refer to the same queues,
 consumers.
 """
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -10,8 +10,6 @@ Exceptions propagate, and the target raises `Failure` unless:
 - in the end, every message has reached the destination.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -5,8 +5,6 @@ handshake intact, so that the corruption reaches an open connection. A third are
 all, in order to reach deeper states.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Final

@@ -9,8 +9,6 @@ raise `Failure` unless:
 - a second node can recover everything that the first one wrote to disk.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Starts amqbroker for a run of a suite, and stops it afterwards."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from collections.abc import Iterator

@@ -12,8 +12,6 @@
 commands run. A file may contain several YAML documents, one per client.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from dataclasses import dataclass

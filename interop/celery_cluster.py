@@ -5,8 +5,6 @@ Each worker must take a third of its tasks from each queue. Then one worker stay
 other must get every task that the busy worker has not reserved.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import warnings

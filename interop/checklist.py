@@ -11,8 +11,6 @@ Other lines are ignored, and a check without a line counts as failed. The runner
 `parse_line`. Python clients also use `run`, which keeps a hung check from blocking the rest.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Starts a three-node cluster whose clients use queues that other nodes lead."""
 
-from __future__ import annotations
-
 import json
 import threading
 import time

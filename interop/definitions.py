@@ -6,8 +6,6 @@ log in with their old passwords. RabbitMQ must then import amqbroker's export in
 objects created on amqbroker.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

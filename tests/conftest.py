@@ -4,8 +4,6 @@ Select a profile with HYPOTHESIS_PROFILE: `dev` (the default) runs 50 random exa
 50 each time, and `night` 10,000.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import os

@@ -1,7 +1,5 @@
 """The build fits the available CPUs and memory, or falls back to the interpreted broker."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

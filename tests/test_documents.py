@@ -1,7 +1,5 @@
 """Every file, heading, command, option and setting mentioned in the documentation exists."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

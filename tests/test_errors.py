@@ -1,7 +1,5 @@
 """Reply codes that close a channel, and truncation of reply texts to a short string."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

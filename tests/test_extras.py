@@ -1,7 +1,5 @@
 """The error for an optional extra that is not installed."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from pathlib import Path

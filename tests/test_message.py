@@ -3,8 +3,6 @@
 Timestamps outside the range of `datetime` have their own value type.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker import message

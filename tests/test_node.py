@@ -1,7 +1,5 @@
 """The node as a deterministic state machine, and its contract with the I/O layer."""
 
-from __future__ import annotations
-
 import gc
 from random import Random
 

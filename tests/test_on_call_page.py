@@ -1,7 +1,5 @@
 """The recipes in docs/ON_CALL.md have the effects that the page describes."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from base64 import b64encode

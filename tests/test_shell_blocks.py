@@ -3,8 +3,6 @@
 Each block runs in bash as if it were pasted, but every program is a stand-in that records the call.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

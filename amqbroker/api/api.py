@@ -3,8 +3,6 @@
 In a cluster, each command is forwarded to the node that must execute it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -45,7 +43,7 @@ SCANNING_COMMANDS: Final[dict[str, Item]] = {
 SCANS_MAX: Final = 16
 
 
-Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
+type Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
 
 
 @final

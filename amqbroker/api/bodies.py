@@ -1,7 +1,5 @@
 """Reads and decompresses request bodies, with limits on size and time."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import Iterator

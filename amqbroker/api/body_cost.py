@@ -4,8 +4,6 @@ The three bytes `[],` become an object of 64, so the body's size alone is no lim
 counts the punctuation outside strings, because a message's payload is often JSON too.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 from typing import Final

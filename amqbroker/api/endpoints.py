@@ -4,8 +4,6 @@ routes.py serves these requests, and openapi/document.py describes them. If the 
 requests can match the same URL, the earlier one is served.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
@@ -47,7 +45,7 @@ from amqbroker.api.openapi.plans import DEPLOYMENT, DEPLOYMENT_OPTIONS, PLAN, RE
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.management.schema import flag, integer, list_of, record, table, text, texts
 
-Handler = Callable[[Api, Request], Awaitable[Response | DeferredResponse]]
+type Handler = Callable[[Api, Request], Awaitable[Response | DeferredResponse]]
 
 
 class Endpoint(NamedTuple):

@@ -1,7 +1,5 @@
 """Parses HTML form submissions: file uploads (multipart/form-data, RFC 7578) and logins."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from email.message import Message
 from typing import Final

@@ -3,8 +3,6 @@
 They do not depend on an HTTP library, so tests can construct and inspect them directly.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, final
@@ -15,7 +13,7 @@ from amqbroker.auth.users import User
 from amqbroker.commands.large_json import LARGE_BYTES_MIN, parse_json, parse_small_json
 
 # A JSON object.
-Item = dict[str, Any]
+type Item = dict[str, Any]
 
 GET: Final = "GET"
 POST: Final = "POST"

@@ -6,8 +6,6 @@ whose response turns out to be large therefore waits for a slot, and keeps it un
 been sent or its client has left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AbstractContextManager
 from contextvars import ContextVar

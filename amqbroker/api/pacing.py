@@ -1,7 +1,5 @@
 """Makes all HTTP requests share their time slices, so that many do not delay AMQP clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from itertools import chain, islice

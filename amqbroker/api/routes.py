@@ -5,8 +5,6 @@ character, with `%2F` for a slash. A `{vhost}` parameter must name a virtual hos
 access. It must exist, except for `topology.BINDING_LISTS`.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.api.api import Api

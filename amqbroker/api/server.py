@@ -4,8 +4,6 @@ A request body is read only after authentication, and only up to a size limit. L
 encoded and sent in chunks, so that they do not delay AMQP clients.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -4,13 +4,11 @@ At the limit, an idle connection is closed to admit a new one. If every connecti
 request, the new one is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
 from collections.abc import Callable
-from typing import Any, Final, final
+from typing import Any, Final, final, override
 
 from aiohttp import web
 
@@ -63,6 +61,7 @@ class HttpConnection(web.RequestHandler):
         self._warner = warner
         self._is_protocol_checked = False
 
+    @override
     def data_received(self, data: bytes) -> None:
         """Pass input to aiohttp, unless the connection starts with an AMQP protocol header."""
         if not self._is_protocol_checked:
@@ -141,6 +140,7 @@ class RefusedConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._has_responded = False
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Give the client a short time to send its request."""
         assert isinstance(transport, asyncio.Transport)
@@ -151,6 +151,7 @@ class RefusedConnection(asyncio.Protocol):
         self._refused_connections.add(self)
         self._timer = asyncio.get_running_loop().call_later(REFUSED_LINGER_S, self.abort)
 
+    @override
     def data_received(self, _data: bytes) -> None:
         """Respond to the first bytes with a 503, and discard all further input."""
         transport = self._transport
@@ -160,6 +161,7 @@ class RefusedConnection(asyncio.Protocol):
         transport.write(BUSY_RESPONSE)
         send_eof(transport)
 
+    @override
     def connection_lost(self, _error: Exception | None) -> None:
         self._refused_connections.discard(self)
         if self._timer is not None:

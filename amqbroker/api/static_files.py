@@ -1,7 +1,5 @@
 """Serves the static files of the web UI, which are cached on first use."""
 
-from __future__ import annotations
-
 from functools import cache
 from importlib.resources import files
 from typing import Final

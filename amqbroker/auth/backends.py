@@ -18,9 +18,7 @@ user therefore never gets the rights of an internal namesake. A qualified name p
 must never be accepted from a client.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import mypyc_attr
 
@@ -90,18 +88,22 @@ class InternalAuthenticator(Authenticator):
     def __init__(self, users: UserStore) -> None:
         self._users = users
 
+    @override
     def handles(self, credentials: Credentials) -> bool:
         return self._users.get(credentials.user) is not None
 
+    @override
     def cached_user(self, credentials: Credentials) -> User | None:
         if self._users.matches_cached_password(credentials.user, credentials.password):
             return self._users.get(credentials.user)
         return None
 
+    @override
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
         stored = self._users.password_hash(credentials.user)
         return PasswordCheck(connection_id, stored, credentials.password)
 
+    @override
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
         if check.stored_hash is None:
             return None

@@ -4,8 +4,6 @@ An internal user's permissions are regular expressions that the broker stores. A
 a `Grants` object instead, and `User` delegates every check to that object.
 """
 
-from __future__ import annotations
-
 from mypy_extensions import mypyc_attr
 
 

@@ -3,10 +3,8 @@
 Source: RabbitMQ's `rabbit_auth_backend_http`.
 """
 
-from __future__ import annotations
-
 from math import inf
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.auth.decisions import USER, AuthorizationPending, Decision, DecisionCache, Query
 from amqbroker.auth.grants import Grants
@@ -44,13 +42,16 @@ class HttpGrants(Grants):
         self.held: dict[bytes, Decision] = {}
         self._earliest_expiry = inf
 
+    @override
     def may_access_vhost(self, vhost: str) -> bool:
         fields = {"username": self._name, "vhost": vhost, "ip": self._host, "tags": self._tags}
         return self._is_allowed(Query(VHOST, fields))
 
+    @override
     def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
         return self._is_allowed(Query(RESOURCE, self._fields(permission, kind, name, vhost)))
 
+    @override
     def has_topic_permission(self, permission: str, exchange: str, key: str, vhost: str) -> bool:
         if not self._checks_topics:
             return True
@@ -65,6 +66,7 @@ class HttpGrants(Grants):
         query = Query(RESOURCE, self._fields(permission, kind, name, vhost))
         return self._cache.request(self._cache.key_of(query), query)
 
+    @override
     def encode(self) -> str:
         return self._host
 

@@ -9,8 +9,6 @@ can use any address in it.
 Each external back end has its own queue, so a slow service delays only the logins that need it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from ipaddress import IPv6Address, ip_address

@@ -10,8 +10,6 @@ successful verification costs as much as the stored hash.
 Source: RFC 9106; RabbitMQ's `rabbit_password_hashing_sha256` and related modules.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from base64 import b64decode, b64encode

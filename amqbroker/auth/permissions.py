@@ -13,8 +13,6 @@ expanded.
 Source: RabbitMQ's `rabbit_auth_backend_internal` and `rabbit_access_control`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 

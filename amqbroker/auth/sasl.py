@@ -12,8 +12,6 @@ Source: RFC 4616; RabbitMQ's `rabbit_auth_mechanism_plain`, `rabbit_auth_mechani
 `rabbit_auth_mechanism_ssl`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, final
 

@@ -14,10 +14,8 @@ scope for a virtual host allows opening it. Scopes of other forms are ignored.
 Source: RabbitMQ's `rabbit_oauth2_scope` and `wildcard`.
 """
 
-from __future__ import annotations
-
 import re
-from typing import Final, final
+from typing import Final, final, override
 from urllib.parse import quote, unquote
 
 from amqbroker.auth.grants import Grants
@@ -74,14 +72,17 @@ class ScopeGrants(Grants):
         self._scopes = [scope for scope in scopes if _is_permission(scope)]
         self._rules_by_vhost: dict[str, list[Rule]] = {}
 
+    @override
     def may_access_vhost(self, vhost: str) -> bool:
         return bool(self._rules(vhost))
 
+    @override
     def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
         return any(
             rule.permission == permission and rule.name.matches(name) for rule in self._rules(vhost)
         )
 
+    @override
     def has_topic_permission(self, permission: str, exchange: str, key: str, vhost: str) -> bool:
         return any(
             rule.permission == permission
@@ -91,6 +92,7 @@ class ScopeGrants(Grants):
             for rule in self._rules(vhost)
         )
 
+    @override
     def encode(self) -> str:
         # Whitespace separates the scopes, so it is percent-encoded within one.
         return " ".join([_WHITESPACE.sub(_percent_encoded, scope) for scope in self._scopes])

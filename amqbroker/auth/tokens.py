@@ -6,8 +6,6 @@ and the period of validity. It then derives the user's name and scopes (scopes.p
 Source: RFC 7519 and RFC 9068; RabbitMQ's `rabbit_auth_backend_oauth2`.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 from urllib.parse import quote

@@ -8,8 +8,6 @@ each login then takes microseconds. Changing the password discards the digest.
 Source: RabbitMQ's `rabbit_access_control` and `rabbit_auth_backend_internal`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

@@ -1,11 +1,9 @@
 """The sockets of a benchmark."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Final, cast, final
+from typing import Final, cast, final, override
 
 from amqbroker.bench.traffic import Meter
 from amqbroker.server.sockets.outgoing import ConnectError, describe_error, read_uri_files
@@ -99,22 +97,27 @@ class Connection(asyncio.Protocol):
 
     # Callbacks from the event loop.
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
 
+    @override
     def data_received(self, data: bytes) -> None:
         self._meter.now = time.monotonic_ns()
         self.link.on_data(data)
         self.flush()
         self._on_input()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self.link.on_lost("" if exc is None else describe_error(exc))
 
+    @override
     def pause_writing(self) -> None:
         self.is_writable = False
 
+    @override
     def resume_writing(self) -> None:
         self.is_writable = True
         self._on_input()

@@ -1,7 +1,5 @@
 """The result of a benchmark, as a JSON document and as text."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -24,7 +22,7 @@ FAULTS: Final = {
     "unconfirmed": "never confirmed",
 }
 
-Report = dict[str, Any]
+type Report = dict[str, Any]
 
 
 def make_report(run: Run) -> Report:

@@ -1,7 +1,5 @@
 """One run of the benchmark: declare a queue, publish, wait for the rest, and delete the queue."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time

@@ -5,10 +5,8 @@ its sequence number. A consumer acknowledges a message only after its confirm, b
 not store a message that is acknowledged first. Times are in nanoseconds.
 """
 
-from __future__ import annotations
-
 import math
-from typing import Final, final
+from typing import Final, final, override
 
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
@@ -130,6 +128,7 @@ class Publisher(Traffic):
             out.write(self._after)
         self._is_held_up = False
 
+    @override
     def settle(self, sequence: i64, multiple: bool, is_accepted: bool) -> bool:
         if sequence == 0 and multiple:
             sequence = self.sent
@@ -188,6 +187,7 @@ class Consumer(Traffic):
         self._arrivals = arrivals
         self._unacknowledged: list[Delivery] = []
 
+    @override
     def receive(self, commands: list[object], index: i64) -> i64:
         meter = self._meter
         while index < len(commands):

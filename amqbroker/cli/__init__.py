@@ -16,6 +16,4 @@ Imports are lazy in both directions: commands import the broker only when they r
 `--help` fast, and subcommands are imported on demand, which keeps broker startup fast.
 """
 
-from __future__ import annotations
-
 from amqbroker.cli.group import main as main

@@ -4,8 +4,6 @@ The broker makes the backup inside its data directory. That is the one place whi
 write, which this command can see, and where the backup consists of hard links.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

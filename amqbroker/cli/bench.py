@@ -1,7 +1,5 @@
 """`amqbroker bench`: the options and the exit code of the benchmark in bench/."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Final
 

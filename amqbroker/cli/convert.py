@@ -1,7 +1,5 @@
 """`amqbroker journal convert`, which checks its options and then runs console/conversion.py."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A broker that cannot start appends the reason to the process id in its lock file
 start overwrites. One that is killed leaves no reason, so the detector also watches the lock.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

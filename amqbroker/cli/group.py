@@ -1,14 +1,12 @@
 """The top-level command group, and the modules that declare its commands."""
 
-from __future__ import annotations
-
 import errno
 import gc
 import io
 import os
 import sys
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, override
 
 import click
 
@@ -55,6 +53,7 @@ _UNWRITABLE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 class _MainGroup(SectionedGroup):
     """A group that defaults to `serve`."""
 
+    @override
     def __call__(self, *args: Any, **options: Any) -> Any:
         """Run as the program. The modules live until the exit, so no garbage collection, least of
         all the last one, needs to scan them.
@@ -65,6 +64,7 @@ class _MainGroup(SectionedGroup):
         finally:
             gc.freeze()
 
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, reporting a failure to write its output as a one-line error.
 
@@ -82,6 +82,7 @@ class _MainGroup(SectionedGroup):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             fail(EXIT_FAILED, f"cannot write the output: {error.strerror}")
 
+    @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert `serve` if no command is given."""
         group_options = ("--help", "-h", "--version")

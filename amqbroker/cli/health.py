@@ -1,7 +1,5 @@
 """Health checks shared by `ctl` and `rabbitmqctl`."""
 
-from __future__ import annotations
-
 import socket
 from typing import Final
 

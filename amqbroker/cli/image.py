@@ -1,7 +1,5 @@
 """Runs a command of the image. The arguments are the root directory, the command, and its own."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

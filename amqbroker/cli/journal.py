@@ -4,8 +4,6 @@ Both refuse a directory that is in use, because its files would change while the
 overrides this, and may report damage that does not exist.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterator
 from contextlib import contextmanager

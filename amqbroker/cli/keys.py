@@ -5,8 +5,6 @@ data needs, so they can be interrupted and repeated: a new key is durable before
 of it, and an old key leaves only when neither the disk nor the broker uses it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

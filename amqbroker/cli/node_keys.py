@@ -1,7 +1,5 @@
 """Compares a node's configured keys with those that its data and its running broker need."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, final

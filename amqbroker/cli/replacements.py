@@ -1,7 +1,5 @@
 """Hints for the commands of RabbitMQ's tools that `amqbroker ctl` does not have."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _REPLICAS_HINT: Final = "set a policy with ha-mode to choose a queue's replicas"

@@ -4,8 +4,6 @@ The backup is copied and verified first. The command then leaves a notice for th
 (server/cluster/restore_notice.py), and swaps the files (store/io/swap.py).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -5,8 +5,6 @@ It exits with 0 after a requested shutdown, 1 if the broker could not start or f
 option, the configuration or a file named in it is invalid (one line per error).
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

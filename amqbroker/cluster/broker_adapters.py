@@ -1,8 +1,6 @@
 """Adapters that expose the broker's definitions and callbacks to the cluster logic."""
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
@@ -61,6 +59,7 @@ class BrokerDefinitions(Definitions):
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
+    @override
     def apply(self, changes: list[Change]) -> None:
         """Apply replicated definition changes."""
         self._apply(changes, from_snapshot=False)
@@ -97,6 +96,7 @@ class BrokerDefinitions(Definitions):
         is_durable = not (change.is_transient or journal.broken)
         return is_binding and is_durable and change.key in journal.definitions
 
+    @override
     def choose_early_changes(self, snapshot: list[Change]) -> list[Change]:
         """Return the changed definitions of known queues. A starting node has no clients to delay,
         and takes its first snapshot in one turn.
@@ -110,6 +110,7 @@ class BrokerDefinitions(Definitions):
             if change.key[0] == QUEUE and stored.get(change.key, change.value) != change.value
         ]
 
+    @override
     def apply_early(self, changes: list[Change]) -> None:
         """Apply those of the changes that give a replicated queue a leader on another node.
 
@@ -132,6 +133,7 @@ class BrokerDefinitions(Definitions):
             decode_checked_value(value, _find_field(value, 0, b"leader")) != self.components.node_id
         )
 
+    @override
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
         self.components.uncommitted_changes.may_be_undone = True
@@ -172,6 +174,7 @@ class BrokerDefinitions(Definitions):
         updated.sort(key=_dependency_order)
         self._apply(removed + updated, from_snapshot=True)
 
+    @override
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
         """Stop mirroring from any queue leader that the pending `changes` will replace, and prepare
         the data directory for any stream that they define.
@@ -193,6 +196,7 @@ class BrokerDefinitions(Definitions):
             if queue is not None:
                 mirrored.note_pending_term(queue.id, _integer_field(value, placement + 1, b"term"))
 
+    @override
     def snapshot(self) -> list[Change]:
         """Return all definitions, durable and transient."""
         by_kind: list[list[Change]] = [[] for _ in DEPENDENCY_ORDER]
@@ -206,6 +210,7 @@ class BrokerDefinitions(Definitions):
             found.extend(changes)
         return found
 
+    @override
     def offer(self, pending: list[LogEntry], heir: str, unseen: list[str]) -> list[Change]:
         newest = {change.key: change for change in self._transient_changes()}
         for entry in pending:
@@ -214,6 +219,7 @@ class BrokerDefinitions(Definitions):
             newest.update({change.key: change for change in entry.decode()})
         return [change for change in newest.values() if _is_inheritable(change, heir, unseen)]
 
+    @override
     def adopt(self, offer: list[Change]) -> None:
         known = {change.key for change in self.snapshot()} if offer else set()
         missing = [change for change in offer if change.key not in known]
@@ -223,9 +229,11 @@ class BrokerDefinitions(Definitions):
         vhosts = self._broker.vhosts.values()
         return [change for vhost in vhosts for change in _transient_definitions(vhost)]
 
+    @override
     def checksum(self) -> int:
         return self._broker.journal.health.definitions_checksum
 
+    @override
     def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write or delete a node-local record, which is not replicated."""
         return write_local_record(self._broker.journal, name, value, can_wait=can_wait)
@@ -242,52 +250,63 @@ class BrokerHost(ClusterHost):
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
+    @override
     def log(self, level: int, text: str) -> None:
         self._broker.log(level, text)
 
+    @override
     def take_changes(self) -> list[Change]:
         journal = self._broker.journal
         recorded = journal.definitions_to_replicate
         journal.definitions_to_replicate = []
         return [Change(key, value, is_transient) for key, value, is_transient in recorded]
 
+    @override
     def set_change_recording(self, is_controller: bool) -> None:
         self._broker.journal.collect_definitions(is_controller)
         if is_controller:
             move_orphans_to_lost_and_found(self._broker)
             resume_deletions(self._broker)
 
+    @override
     def changes_abandoned(self, first: i64) -> None:
         last = self._broker.journal.position
         self.components.uncommitted_changes.abandon(first, last, CONTROLLER_CHANGED)
 
+    @override
     def member_left(self, member_id: str) -> None:
         """Delete the transient queues that the departed member led."""
         self.components.deletions.delete_transient_queues_of(member_id)
 
+    @override
     def review_absences(self, *, is_removed: bool) -> None:
         if is_removed:
             self.components.fates.on_removal()
         review_absences(self._broker, self.components)
 
+    @override
     def received(self, member_id: str, kind: int, body: bytes) -> None:
         self.messages.received(member_id, kind, body)
 
+    @override
     def definitions_applied(self) -> None:
         self.components.failover.definitions_applied(
             self.components.cluster.commits.log.applied_up_to()
         )
         self.retry_waiting_commands()
 
+    @override
     def members_changed(self) -> None:
         self.components.placements.nodes_changed()
         self.components.mirrored_queues.members_changed()
         self.components.statuses.apply()
         self.components.new_leader.serve_ready_queues()
 
+    @override
     def register_changed(self) -> None:
         self.components.laggards.register_changed()
 
+    @override
     def membership_interrupted(self) -> None:
         """Mark all local messages as redelivered.
 
@@ -300,9 +319,11 @@ class BrokerHost(ClusterHost):
                 for line in queue.lines():
                     line.mark_all_redelivered()
 
+    @override
     def confirmed_up_to(self) -> i64:
         return self.components.queue_leaders.confirmed_up_to()
 
+    @override
     def resend_requests(self) -> None:
         """Resend all unanswered requests to the new controller.
 
@@ -317,12 +338,14 @@ class BrokerHost(ClusterHost):
         self.components.deletions.resend_requests()
         self.retry_waiting_commands()
 
+    @override
     def bootstrap_cluster(self) -> None:
         bootstrap_cluster(
             self._broker, self.components.node_id, self.components.nodes.election.cluster_id
         )
         self.components.node_loads.invalidate()
 
+    @override
     def became_controller(self, epoch: int) -> None:
         """Take over placement decisions, and start a range of queue ids unique to this epoch."""
         self._broker.next_queue_id = epoch << QUEUE_ID_EPOCH_SHIFT
@@ -330,6 +353,7 @@ class BrokerHost(ClusterHost):
         self.components.handovers.became_controller()
         self.components.rebalancer.forget_moves()
 
+    @override
     def prepare_connection(self, member_id: str) -> bool:
         """Do the next part of the work that precedes a handshake. Return whether all is done."""
         components = self.components
@@ -340,6 +364,7 @@ class BrokerHost(ClusterHost):
             and components.failover.prepare_connection(member_id)
         )
 
+    @override
     def connection_established(self, member_id: str) -> None:
         """Resend status, claims and unacknowledged publishes after a connection is established."""
         components = self.components
@@ -364,6 +389,7 @@ class BrokerHost(ClusterHost):
         components.placements.nodes_changed()
         self.retry_waiting_commands()
 
+    @override
     def connection_lost(self, member_id: str) -> None:
         """Notify all components that the connection to `member_id` is lost."""
         components = self.components
@@ -386,18 +412,23 @@ class BrokerHost(ClusterHost):
         # Retry waiting commands, because another node may have become the controller.
         self.retry_waiting_commands()
 
+    @override
     def retry_waiting_commands(self) -> None:
         remote_sessions.retry_waiting_commands(self._broker)
 
+    @override
     def set_data_aside(self, reason: str) -> None:
         self.components.repairs.set_aside(reason)
 
+    @override
     def is_setting_data_aside(self) -> bool:
         return self._broker.context.damage.set_aside_reason != ""
 
+    @override
     def set_wall_time(self, wall_s: float) -> None:
         self._broker.context.wall_clock.offset += wall_s - self.wall_time()
 
+    @override
     def wall_time(self) -> float:
         return self._broker.wall_ms() / 1000
 

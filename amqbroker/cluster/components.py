@@ -4,9 +4,7 @@ The components react to three other kinds of event: the messages of peers (peer_
 timer (ticks.py), and changes of members and connections (broker_adapters.py).
 """
 
-from __future__ import annotations
-
-from typing import final
+from typing import final, override
 
 from mypy_extensions import i64
 
@@ -166,12 +164,15 @@ class ClusterComponents(ClusterApi):
 
     # Cluster state.
 
+    @override
     def is_controller(self) -> bool:
         return self.nodes.is_controller
 
+    @override
     def controller(self) -> str:
         return self.nodes.controller()
 
+    @override
     def is_cut_off(self) -> bool:
         """Return whether clients must wait because this node's definitions may be out of date."""
         if not self.nodes.is_ready or self.cluster.peers_with_unread_news:
@@ -186,30 +187,39 @@ class ClusterComponents(ClusterApi):
             self._registry.clients or self.nodes.is_controller or self.queue_leaders.queues
         )
 
+    @override
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)
 
+    @override
     def release_of(self, node: str) -> int:
         return self.nodes.release_of(node)
 
+    @override
     def why_too_old(self, release: int, *, include_stopped: bool = False) -> str:
         return self.nodes.why_too_old(release, include_stopped=include_stopped)
 
+    @override
     def is_member(self, node: str) -> bool:
         return self.nodes.is_member(node)
 
+    @override
     def may_have_clients(self, node: str) -> bool:
         return self.nodes.may_have_clients(node)
 
+    @override
     def awaits_leader(self, queue: Queue) -> bool:
         return self.forwarding.awaits_leader(queue)
 
+    @override
     def overdue_position(self) -> int:
         return self.forwarding.deadlines.overdue_position
 
+    @override
     def has_delayed_letters(self, target: Queue) -> bool:
         return self.forwarding.has_delayed_letters(target)
 
+    @override
     def is_overdue(self, queue: Queue) -> bool:
         return self.forwarding.deadlines.is_overdue(queue)
 
@@ -222,6 +232,7 @@ class ClusterComponents(ClusterApi):
         for connection in self.nodes.connections.values():
             connection.send(protocol.DECLARED_DEAD, body)
 
+    @override
     def may_lose_bindings(self, vhost: str, exchange: Exchange) -> bool:
         now = self._broker.now
         if self.absences.is_settled(now):
@@ -236,9 +247,11 @@ class ClusterComponents(ClusterApi):
                 )
         return False
 
+    @override
     def name_of(self, node: str) -> str:
         return self.nodes.name_of(node)
 
+    @override
     def is_peer_congested(self, node: str) -> bool:
         """Return whether the bytes in flight to `node` exceed the limit at which publishers are
         paused.
@@ -246,44 +259,56 @@ class ClusterComponents(ClusterApi):
         connection = self.nodes.connections.get(node)
         return connection is not None and connection.is_full()
 
+    @override
     def has_slow_disk(self, node: str) -> bool:
         return node in self.slow_disks.slow_nodes
 
+    @override
     def is_demoted(self, node: str) -> bool:
         return node in self.nodes.demoted()
 
+    @override
     def replica_lag_s(self) -> float:
         meter, now = self.laggards.meter, self._broker.now
         return max(
             [0.0, *[each.lag_s(now) for each in meter.timings.values() if each is not meter.own]]
         )
 
+    @override
     def holders(self, queue: Queue) -> list[str]:
         return self.nodes.holders(queue)
 
+    @override
     def bypassed_s(self) -> float:
         return self.bypass.total_s()
 
+    @override
     def is_resigning(self) -> bool:
         return self.nodes.election.is_resigning
 
+    @override
     def may_have_been_replaced(self) -> bool:
         return self.nodes.election.may_have_been_replaced(self._broker.now)
 
+    @override
     def applied_position(self) -> i64:
         return min(self._applied_up_to(), self._broker.journal.position - 1)
 
+    @override
     def why_abandoned(self, position: i64) -> str:
         return self.uncommitted_changes.why_abandoned(position)
 
     # Queues.
 
+    @override
     def can_have_leader(self, queue: Queue) -> bool:
         return self.forwarding.can_have_leader(queue)
 
+    @override
     def flush_changes(self) -> None:
         self.cluster.flush_changes()
 
+    @override
     def await_mirrors(self, queue: Queue, with_settlements: bool = False) -> None:
         """Delay this turn's replies until the queue's mirrors have stored everything sent to
         them.
@@ -292,25 +317,30 @@ class ClusterComponents(ClusterApi):
         if led is not None:
             led.await_mirrors(with_settlements)
 
+    @override
     def delete_queue(self, queue: Queue, is_unused: bool = False) -> i64:
         deletions = self.deletions
         return deletions.request_as_unused(queue) if is_unused else deletions.request(queue)
 
+    @override
     def delete_empty_queue(self, queue: Queue) -> i64:
         return self.deletions.request_if_empty(queue)
 
+    @override
     def is_being_deleted(self, queue: Queue) -> bool:
         """Return whether a request to delete this queue is pending."""
         return self.deletions.is_pending(queue)
 
     # Clients.
 
+    @override
     def publish(
         self, queue: Queue, message: Message, flags: i64, publisher: Publisher, sequence: i64
     ) -> i64:
         """Publish to a queue that is replicated or has a remote leader."""
         return self.forwarding.publish(queue, message, flags, publisher, sequence)
 
+    @override
     def is_behind(self) -> bool:
         """Return whether publishers must pause because peers have too much to acknowledge."""
         for connection in self.nodes.connections.values():
@@ -318,15 +348,18 @@ class ClusterComponents(ClusterApi):
                 return True
         return self.forwarding.is_buffer_full()
 
+    @override
     def is_publisher_paused(self, client_id: int) -> bool:
         return client_id in self.forwarding.paused_clients
 
+    @override
     def drop_claimed_consumer(self, node: str, client_id: int, number: int, tag: str) -> None:
         """Keep a takeover from restoring a consumer that its client has cancelled. `node` is the
         client's node, or "" for a local client.
         """
         self.new_leader.drop_claimed_consumer(node, client_id, number, tag)
 
+    @override
     def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of the dead letters in `messages` may be sent to `queue` now.
 
@@ -334,15 +367,18 @@ class ClusterComponents(ClusterApi):
         """
         return self.capacity_checks.sendable_count(queue, messages)
 
+    @override
     def accepts_publishes(self, queue: Queue) -> bool:
         """Return whether the queue can have a leader and has enough in-sync replicas."""
         placement = queue.placement
         has_too_few = placement is not None and len(placement.in_sync) < required_in_sync(queue)
         return not has_too_few and self.can_have_leader(queue)
 
+    @override
     def awaits_catch_up(self, queue: Queue) -> bool:
         return awaits_slow_replica(self.nodes, queue)
 
+    @override
     def check_commit(self, committer: Committer, parts: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed."""
         self.commit_checks.request(committer, parts)

@@ -1,7 +1,5 @@
 """Carries the commands that nodes forward to each other (commands/dispatch.py)."""
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.membership.nodes import Nodes

@@ -1,7 +1,5 @@
 """Connects a broker to the cluster machinery at startup."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import final
 

@@ -6,8 +6,6 @@ node calls `end_turn` after each turn, and each peer then gets that turn's messa
 (transport/packets.py).
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

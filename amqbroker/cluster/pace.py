@@ -9,8 +9,6 @@ Some work cannot be divided, such as a snapshot of the definitions. It is follow
 few turns in which packets wait, so that clients are served before the next such piece of work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from itertools import islice
 from typing import Final, final

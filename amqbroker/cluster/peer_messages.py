@@ -1,7 +1,5 @@
 """Passes each message from another node to the component that handles it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 

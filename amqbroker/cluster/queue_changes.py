@@ -1,8 +1,6 @@
 """Tells the components of the cluster when a queue is created, changed, placed or deleted."""
 
-from __future__ import annotations
-
-from typing import final
+from typing import final, override
 
 from mypy_extensions import i64
 
@@ -62,6 +60,7 @@ class QueueChanges(QueuesApi):
         # True until this node has applied its first snapshot of the definitions.
         self.awaits_first_snapshot = True
 
+    @override
     def assign_replicas(self, client_node: str, queue: Queue) -> None:
         """Choose the leader and replicas of a new queue. An unreplicated transient queue is led by
         the declaring client's node.
@@ -71,6 +70,7 @@ class QueueChanges(QueuesApi):
             queue.leader = self._placements.first_leader(queue, client_node)
         queue.placement = self._placements.initial_placement(queue, queue.leader)
 
+    @override
     def queue_created(self, queue: Queue, from_snapshot: bool) -> None:
         """Set up this node's role in a new queue."""
         self._repairs.queue_created(queue, from_snapshot)
@@ -85,16 +85,19 @@ class QueueChanges(QueuesApi):
         self._node_loads.count(queue, 1)
         self._failover.queue_created(queue)
 
+    @override
     def decided_settings(self, queue: Queue) -> Settings:
         """Return a queue's newest settings, even if they are not applied yet. Called only on the
         controller.
         """
         return self._placements.decided_settings(queue)
 
+    @override
     def change_settings(self, queue: Queue, settings: Settings) -> None:
         """Replicate new settings for a queue to all nodes. Called only on the controller."""
         self._placements.change_settings(queue, settings)
 
+    @override
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
         """Apply the controller's placement decision for a queue."""
         if not self._log.is_committed() and placement is not None:
@@ -107,6 +110,7 @@ class QueueChanges(QueuesApi):
             self._broker.dead_letters.placement_changed(queue)
             self._node_loads.count(queue, 1)
 
+    @override
     def rules_changed(self, queue: Queue) -> None:
         """Re-evaluate a queue's replication after a policy change."""
         self._placements.rules_changed(queue)
@@ -114,6 +118,7 @@ class QueueChanges(QueuesApi):
         if led is not None:
             led.refresh()
 
+    @override
     def queue_deleted(self, queue: Queue) -> None:
         """Remove a deleted queue from all cluster components."""
         self._broker.queues_by_id.pop(queue.id, None)
@@ -126,6 +131,7 @@ class QueueChanges(QueuesApi):
         self._placements.forget(queue)
         self._failover.queue_deleted(queue)
 
+    @override
     def forward(self, queue: Queue, message: Message, flags: i64) -> i64:
         """Forward a message that has no publisher, such as a dead letter."""
         return self._forwarding.publish(queue, message, flags, None, 0)

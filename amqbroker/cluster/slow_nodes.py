@@ -1,7 +1,5 @@
 """Keeps confirms, replicas and leaders from depending on the members that are slow."""
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.clients.forwarding import Forwarding

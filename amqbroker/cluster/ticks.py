@@ -1,8 +1,6 @@
 """The periodic work of the cluster's components."""
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.cluster.clients.answered_publishes import AnsweredPublishes
 from amqbroker.cluster.components import ClusterComponents
@@ -35,6 +33,7 @@ class Ticker(TimerTarget):
         self._due_at = broker.now
         self.on_timer(0, broker.now)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Run one tick and schedule the next."""
         self._components.laggards.tick(now, now - self._due_at)

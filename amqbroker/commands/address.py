@@ -3,8 +3,6 @@
 This module must not import the rest of the broker, so that CLI commands start quickly.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

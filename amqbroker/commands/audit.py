@@ -4,8 +4,6 @@ A command is recorded unless it is declared here as changing nothing, so a new c
 declaration. It is recorded on the node that received it, which knows the user.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -5,12 +5,10 @@ The check precedes the request, because even a requeue changes a message. A requ
 evidently small therefore reads its messages twice.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable
-from typing import Final, final
+from typing import Final, final, override
 from weakref import WeakSet
 
 import anyio.to_thread
@@ -57,6 +55,7 @@ class _Sizes(FirstMatches):
         self._size_of = size_of
         self.by_position: dict[Position, int] = {}
 
+    @override
     def add(self, match: Match) -> None:
         self.by_position[match.position] = self._size_of(match.message)
         super().add(match._replace(message=RELEASED_MESSAGE, entry=None))

@@ -4,8 +4,6 @@ A request reserves an estimate before it runs, because reading and encoding take
 encoded response then waits in a backlog, which can be moved to disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Lets a command wait for the background cleanup or deletion that it has started."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from amqbroker.core.topology.cleanup import all_have_left

@@ -1,7 +1,5 @@
 """Publisher confirms for messages that an administrative command publishes."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.management.session import Session

@@ -23,8 +23,6 @@ broker stops. `missing_nodes`, beside a result, names the cluster nodes that it 
 docs/internals/formats/control.md specifies the protocol.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging
@@ -67,8 +65,8 @@ BAD_REQUEST: Final = "bad-request"
 UNKNOWN_VERSION: Final = "unknown-version"
 
 # Returns who sends a request, or raises ManagementError to end the connection.
-Identify = Callable[[], Awaitable[Actor]]
-Send = Callable[[bytes], Awaitable[None]]
+type Identify = Callable[[], Awaitable[Actor]]
+type Send = Callable[[bytes], Awaitable[None]]
 
 logger = logging.getLogger("amqbroker")
 

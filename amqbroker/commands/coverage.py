@@ -4,8 +4,6 @@ One request may run many commands, so the record belongs to the request's task. 
 and the HTTP server start it, and add it to their responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextvars import ContextVar
 from typing import Final, Self, final

@@ -7,8 +7,6 @@ Rows are sent in several packets, and each packet but the last ends with MORE_FO
 is produced in one time slice, so that a long list does not stall the clients of either node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

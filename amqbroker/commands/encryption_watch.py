@@ -5,8 +5,6 @@ is asked once, with the `status` command, which every release answers. The last 
 node stays valid, because its disk still holds the data.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """Adds up the counters of exchanges, which each node keeps for the publishes that it routes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Brings the findings about a node up to date without stalling its clients."""
 
-from __future__ import annotations
-
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.commands.recount import current_census
 from amqbroker.core.broker import Broker

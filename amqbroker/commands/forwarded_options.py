@@ -4,8 +4,6 @@ The controller normally refuses an option that some node lacks (core/older_nodes
 the controller itself lacks is unknown to it, so it would ignore the option or call it misspelled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parses the JSON of a request, in time slices if it is large."""
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Shortens lists of names for errors and warnings."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.queues.queue import Queue

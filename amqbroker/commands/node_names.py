@@ -1,7 +1,5 @@
 """Recognizes the names by which `--node` may refer to the local node of a cluster."""
 
-from __future__ import annotations
-
 import os
 from socket import gethostname
 

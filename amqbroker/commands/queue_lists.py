@@ -5,8 +5,6 @@ at all. Every node knows which queues exist, so the node that received the comma
 duplicates and adds the missing queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """Brings the totals of a node's queues up to date without stalling its clients."""
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.queues.statistics.totals import Census
 from amqbroker.server.loop.time_slices import collect

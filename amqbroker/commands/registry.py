@@ -13,8 +13,6 @@ rejects a new parameter only if it is used. Running a command is an event in the
 audit.py declares otherwise.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from enum import Enum
@@ -42,9 +40,9 @@ STOPPED: Final = "stopped"
 # The errors besides ManagementError that a handler may raise.
 _EXPECTED_ERRORS: Final = (DiskError, ChangeAbandonedError, RecursionError)
 
-Result = dict[str, object]
+type Result = dict[str, object]
 # Arguments that were checked against a command's signature, with the defaults filled in.
-Arguments = dict[str, Any]
+type Arguments = dict[str, Any]
 
 
 @final
@@ -71,7 +69,7 @@ def _transposed(rows: Iterator[list[object]], column_count: int) -> Iterator[Bat
         yield list(zip(*chunk, strict=True))
 
 
-Handler = Callable[..., Awaitable[Result | Rows]]
+type Handler = Callable[..., Awaitable[Result | Rows]]
 
 
 class On(Enum):
@@ -178,7 +176,7 @@ class Command:
     @cached_property
     def parameters(self) -> dict[str, ArgumentSpec]:
         """The argument schemas by name. They are derived on first use, to keep start-up fast."""
-        signature = inspect.signature(self.handler, eval_str=True)
+        signature = inspect.signature(self.handler)
         return {name: ArgumentSpec(each) for name, each in signature.parameters.items()}
 
     def check(self, given: Mapping[str, object]) -> Arguments:
@@ -204,7 +202,7 @@ class Command:
 
 # A function that executes a command on other nodes, given the arguments and the requested node. It
 # returns None if the command must run locally. It may modify the arguments in place.
-Forwarder = Callable[[Command, Arguments, str], Awaitable[Result | Rows | None]]
+type Forwarder = Callable[[Command, Arguments, str], Awaitable[Result | Rows | None]]
 
 
 @final

@@ -5,8 +5,6 @@ if its certificate is in the directory `control.operators`. The directory is rea
 which makes a revocation apply to open connections too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -2,8 +2,6 @@
 that one which a crash has interrupted is reported.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ A listing normally applies it itself (management/listings/listing.py). `filter_a
 the merged list of a cluster's queues, which cannot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 

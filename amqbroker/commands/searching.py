@@ -1,7 +1,5 @@
 """Runs a search (management/search/walk.py) on the event loop, for the commands that need one."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Final

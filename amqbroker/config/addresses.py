@@ -1,7 +1,5 @@
 """Parsing and comparison of the addresses that the broker listens on and connects to."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network

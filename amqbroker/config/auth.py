@@ -1,7 +1,5 @@
 """Validation of the `auth` section, for the rules that its types cannot express."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """Comparison of configurations, and changes to the configuration of a running broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Conversion of a configuration to plain values for display, with secrets redacted."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -3,8 +3,6 @@
 No error message quotes a value from this section, because the value may be a key.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator, Mapping

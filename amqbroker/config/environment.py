@@ -7,8 +7,6 @@ The `RABBITMQ_DEFAULT_` variables of RabbitMQ's container image, which set the i
 virtual host, are supported too.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches

@@ -13,8 +13,6 @@ The HTTP API and exports show an argon2id hash as base64 too. RabbitMQ imports t
 matches no password, and a client that knows only RabbitMQ's fields can write it back.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from base64 import b64decode, b64encode

@@ -6,8 +6,6 @@ bytes, while `Mi` and `MiB` are 1,048,576.
 Source: RabbitMQ's `rabbit_resource_monitor_misc:parse_information_unit`.
 """
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 from typing import Final

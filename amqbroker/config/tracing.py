@@ -1,7 +1,5 @@
 """Validation and interpretation of `tracing.endpoint`."""
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlsplit
 

@@ -6,9 +6,8 @@ spelling, so that `version: 3.13` and `name: no` can be read as strings, not as 
 boolean.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
+from typing import override
 
 
 class Problem:
@@ -18,6 +17,7 @@ class Problem:
         self.where = where
         self.text = text
 
+    @override
     def __str__(self) -> str:
         return f"{self.where}: {self.text}" if self.where else self.text
 
@@ -65,7 +65,7 @@ class Table:
         self.key_locations[key] = where
 
 
-Tree = Leaf | Sequence | Table
+type Tree = Leaf | Sequence | Table
 
 
 def from_options(value: object, where: str) -> Tree:

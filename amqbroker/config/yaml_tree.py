@@ -4,9 +4,7 @@ This is a separate module so that a broker without a configuration file can skip
 parser, and start faster.
 """
 
-from __future__ import annotations
-
-from typing import Any
+from typing import Any, override
 
 import yaml
 from yaml.reader import Reader, ReaderError
@@ -66,6 +64,7 @@ class _TreeReader(YamlReader[Tree]):
         self._problems = problems
         self._resolver: Any = Resolver()
 
+    @override
     def scalar(self, event: Any, path: Path) -> Tree:
         where, text = self._location(event), event.value
         tag = event.tag or self._resolver.resolve(yaml.ScalarNode, text, event.implicit)
@@ -74,15 +73,18 @@ class _TreeReader(YamlReader[Tree]):
         flags = yaml.SafeLoader.bool_values if tag.endswith(":bool") else {}
         return Leaf(where, flags.get(text.lower(), text), text)
 
+    @override
     def sequence(self, start: Any, items: list[Tree]) -> Tree:
         return Sequence(self._location(start), items)
 
+    @override
     def mapping(self, start: Any, items: dict[str, Tree], keys: dict[str, Any]) -> Tree:
         table = Table(self._location(start))
         for key, value in items.items():
             table.put(key, self._location(keys[key]), value)
         return table
 
+    @override
     def duplicate(self, name: str, event: Any, first: Any) -> None:
         text = f"{name!r} appears twice; first at {self._location(first)}"
         self._problems.append(Problem(self._location(event), text))

@@ -11,8 +11,6 @@ Exit codes follow RabbitMQ's tools, which follow sysexits.h:
     75  timeout
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os
@@ -21,7 +19,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, final
+from typing import TYPE_CHECKING, Any, Final, final, override
 
 import click
 
@@ -79,10 +77,10 @@ _META_KEYS: Final = {
     "longnames": _LONG_NAMES_KEY,
 }
 
-Response = dict[str, object]
-Row = list[object]
+type Response = dict[str, object]
+type Row = list[object]
 # Gets a command, its arguments, and a function that sends them. Returns the result.
-Interceptor = Callable[[str, Response, Callable[[], Response]], Response]
+type Interceptor = Callable[[str, Response, Callable[[], Response]], Response]
 
 
 class BrokerError(Exception):
@@ -103,6 +101,7 @@ class BrokerError(Exception):
 class BrokerCommand(click.Command):
     """A command that exits with 64 on a usage error, and with a BrokerError's own exit code."""
 
+    @override
     def make_context(
         self,
         info_name: str | None,
@@ -113,6 +112,7 @@ class BrokerCommand(click.Command):
         with usage_errors():
             return super().make_context(info_name, args, parent, **extra)
 
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         with usage_errors():
             try:

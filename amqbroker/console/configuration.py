@@ -1,7 +1,5 @@
 """Loads the configuration and the encryption keys for a command, and reports their problems."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable
@@ -115,4 +113,4 @@ def load_keyring_or_exit(config: Config, data_dir: Path) -> Keyring | None:
 
 # Builds the configuration from the options of `serve`, in place of a file. A container image passes
 # one as the context's object. It raises ConfigError.
-SettingsReader = Callable[[dict[str, object]], "Config"]
+type SettingsReader = Callable[[dict[str, object]], Config]

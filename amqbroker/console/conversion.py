@@ -4,8 +4,6 @@ In place, the files are replaced atomically (store/encryption/in_place.py). A co
 `<destination>.converting` and renamed once it is durable, and the original is only read.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

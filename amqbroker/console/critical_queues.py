@@ -1,7 +1,5 @@
 """Finds the durable queues that would become unavailable if the selected node stopped."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any, Final, TypedDict

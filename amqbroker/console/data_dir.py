@@ -1,7 +1,5 @@
 """Finds the data directory that a command works on, as `serve` would."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

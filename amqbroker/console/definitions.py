@@ -1,7 +1,5 @@
 """Fetches the definitions of a running broker as one document."""
 
-from __future__ import annotations
-
 from amqbroker.console.client import Response, request_document
 
 

@@ -1,7 +1,5 @@
 """Reports the errors of a command, and ends it with an exit code."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

@@ -1,10 +1,8 @@
 """A click group whose help lists its commands in sections, without truncating their summaries."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from typing import Any, Final, override
 
 import click
 
@@ -28,6 +26,7 @@ class SectionedGroup(click.Group):
         self.sections = sections or {}
         self.context_settings.setdefault("max_content_width", WIDTH_MAX)
 
+    @override
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         placed = {name for names in self.sections.values() for name in names}
         remaining = [name for name in self.list_commands(ctx) if name not in placed]

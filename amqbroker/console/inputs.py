@@ -1,7 +1,5 @@
 """Reads documents and passwords from standard input."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final, TextIO
 

@@ -1,7 +1,5 @@
 """Inspects a data directory for `journal verify` and `restore`, with a progress bar."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -3,10 +3,8 @@
 Importing all commands takes longer than running a short one, such as a health check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
-from typing import final
+from typing import final, override
 
 import click
 
@@ -30,6 +28,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
         self._unloaded = list(sources)
         self._loaded: dict[str, click.Command] = {}
 
+    @override
     def __getitem__(self, name: str) -> click.Command:
         if name not in self._loaded and name in self._source_of:
             self._add(self._source_of[name])
@@ -37,12 +36,15 @@ class LazyCommands(MutableMapping[str, click.Command]):
             self._add(self._unloaded.pop(0))
         return self._loaded[name]
 
+    @override
     def __setitem__(self, name: str, command: click.Command) -> None:
         self._loaded[name] = command
 
+    @override
     def __delitem__(self, name: str) -> None:
         raise NotImplementedError
 
+    @override
     def __iter__(self) -> Iterator[str]:
         """Yield the names, and import a source only if the caller gets as far as its commands."""
         names = dict.fromkeys([*self._source_of, *self._loaded])
@@ -53,6 +55,7 @@ class LazyCommands(MutableMapping[str, click.Command]):
             names.update(dict.fromkeys(fresh))
             yield from fresh
 
+    @override
     def __len__(self) -> int:
         return sum(1 for _ in self)
 

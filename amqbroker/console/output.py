@@ -5,14 +5,12 @@ Values other than strings are written as JSON in every format, so a boolean is a
 error.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import json
 import sys
 from collections.abc import Callable
-from typing import Final, TextIO, final
+from typing import Final, TextIO, final, override
 
 import click
 
@@ -25,7 +23,7 @@ _FORMAT_KEY: Final = "amqbroker.format"
 _QUIET_KEY: Final = "amqbroker.quiet"
 _NO_HEADERS_KEY: Final = "amqbroker.no_headers"
 
-Row = list[object]
+type Row = list[object]
 
 
 def output_options[Command: Callable[..., None]](command: Command) -> Command:
@@ -205,6 +203,7 @@ class _Terminal(io.TextIOWrapper):
         super().__init__(original.buffer, original.encoding, original.errors, line_buffering=True)
         self.original = original
 
+    @override
     def write(self, text: str) -> int:
         super().write(str.translate(text, _TSV_ESCAPES))
         return len(text)

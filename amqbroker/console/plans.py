@@ -1,7 +1,5 @@
 """Formats the plan of a change (management/plans/) as `+`, `~` and `-` lines."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
@@ -9,7 +7,7 @@ from typing import Any, Final
 from amqbroker.management.plans.codes import LATER
 from amqbroker.text.formats import format_count
 
-Item = dict[str, Any]
+type Item = dict[str, Any]
 
 SIGNS: Final = {"create": "+", "change": "~", "delete": "-"}
 NOUNS: Final = {"parameters": "link", "policies": "policy", "permissions": "permissions of"}

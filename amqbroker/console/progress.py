@@ -1,7 +1,5 @@
 """Shows the progress of a long command on standard error, if that is a terminal."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

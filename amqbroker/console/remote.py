@@ -1,7 +1,5 @@
 """Connects `amqbroker ctl --remote` to one of the nodes that a `remote.yaml` lists."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import ExitStack

@@ -7,8 +7,6 @@ displaces only the least recent one of its own group.
 sessions/monitoring/problems.py fills the records, and management/findings/clients.py lists them.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.errors import Cause

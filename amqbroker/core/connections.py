@@ -3,8 +3,6 @@
 sessions/client.py and sessions/registry.py implement it. The message path does not use it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from amqbroker.auth.users import User

@@ -4,8 +4,6 @@ Source: RabbitMQ's `rabbit_guid:binary` (16 random bytes in unpadded URL-safe ba
 `rabbit_misc:rs`.
 """
 
-from __future__ import annotations
-
 import base64
 from random import Random
 from typing import Final

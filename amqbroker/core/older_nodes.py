@@ -6,8 +6,6 @@ rejoin, and such a node is refused while the feature is in use. A definition tha
 has a `needs` field with the first release that supports it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 

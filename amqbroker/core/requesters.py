@@ -4,8 +4,6 @@ Such a request has no connection that the broker could close. It therefore check
 its user still exists and has its permissions, and that the user's token has not expired.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.auth.decisions import AuthorizationPending

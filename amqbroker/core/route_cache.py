@@ -9,8 +9,6 @@ A message's class in one exchange determines the next exchange that routes it, i
 cache is therefore a decision tree, with one level for each exchange on a route.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast, final
 
 from mypy_extensions import i64

@@ -13,8 +13,6 @@ leader (cluster/leadership/handover_state.py). A feature loads and saves its own
 response to `Started` and `Saving` (queues/events.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from amqbroker.queues import events

@@ -3,9 +3,7 @@
 From then on, the queue stores every new message itself. A backlog is stored over several batches.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -52,6 +50,7 @@ class TransientStorage(Job):
             self._allowance = STORED_BYTES_PER_BATCH
             self._continue()
 
+    @override
     def step(self, budget: Budget) -> bool:
         while self.queues and self._allowance > 0:
             if not budget.take_one(QUEUE_COST):

@@ -13,17 +13,15 @@ routing index, in `_added` and `_removed`. Each binding has an increasing serial
 deterministic, no code here iterates over a set.
 """
 
-from __future__ import annotations
-
 from decimal import Decimal
 from itertools import islice
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
 from amqbroker.runtime.traffic import Traffic
 
-Table = dict[str, object]
+type Table = dict[str, object]
 
 QUEUE: Final = 0
 EXCHANGE: Final = 1
@@ -49,14 +47,17 @@ class Destination:
         # The virtual host caches the bound queue here. Exchanges do not use it.
         self.queue: object = None
 
+    @override
     def __eq__(self, other: object) -> bool:
         return (
             isinstance(other, Destination) and self.name == other.name and self.kind == other.kind
         )
 
+    @override
     def __hash__(self) -> int:
         return self._hash
 
+    @override
     def __repr__(self) -> str:
         return f"Destination({'exchange' if self.kind == EXCHANGE else 'queue'} {self.name!r})"
 

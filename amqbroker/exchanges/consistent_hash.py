@@ -28,11 +28,9 @@ The mapping of keys to destinations differs from RabbitMQ's, as does the summing
 RabbitMQ 3.13 uses only the first binding to a queue.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -138,9 +136,11 @@ class ConsistentHashExchange(Exchange):
         self._gains: list[_Member] = []
         self._routing_work: i64 = 0
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self.route_all([routing_key], headers, None)
 
+    @override
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
@@ -159,6 +159,7 @@ class ConsistentHashExchange(Exchange):
             owner = self._find_owner(slot, [owner.member, *self._gains[owner.gain_count :]])
         return [owner.member.destination]
 
+    @override
     def take_routing_work(self) -> i64:
         work = self._routing_work
         self._routing_work = 0
@@ -178,10 +179,12 @@ class ConsistentHashExchange(Exchange):
         owner = self._slot_owners[slot] = _Owner(best, len(self._gains))
         return owner
 
+    @override
     def _validate(self, key: str, arguments: Table) -> None:
         if _parse_weight(key) < 1:
             raise precondition_failed("The binding key must be greater than 0")
 
+    @override
     def _added(self, binding: Binding) -> None:
         member = self._members.get(binding.destination)
         if member is None:
@@ -193,6 +196,7 @@ class ConsistentHashExchange(Exchange):
         elif self._slot_owners:
             self._gains.append(member)
 
+    @override
     def _removed(self, binding: Binding) -> None:
         member = self._members[binding.destination]
         member.add(-_parse_weight(binding.key))

@@ -7,9 +7,7 @@ routed immediately. queues/delayed_exchange/delays.py stores the delayed message
 Source: the plug-in `rabbitmq_delayed_message_exchange`, for arguments, values and error texts.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
@@ -46,23 +44,29 @@ class DelayedExchange(Exchange):
         self.needs_property = inner.needs_property
         self.type_arguments = (DELAYED_TYPE, *inner.type_arguments)
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self._inner_exchange.route(routing_key, headers)
 
+    @override
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
         return self._inner_exchange.route_all(routing_keys, headers, property_text)
 
+    @override
     def take_routing_work(self) -> i64:
         return self._inner_exchange.take_routing_work()
 
+    @override
     def _validate(self, key: str, arguments: Table) -> None:
         self._inner_exchange.check_binding(key, arguments)
 
+    @override
     def _added(self, binding: Binding) -> None:
         self._inner_exchange.bind(binding.destination, binding.key, binding.arguments)
 
+    @override
     def _removed(self, binding: Binding) -> None:
         self._inner_exchange.unbind(binding.destination, binding.key, binding.arguments)
 

@@ -5,9 +5,7 @@ Keys and headers are ignored. A destination with several bindings still receives
 Source: AMQP 0-9-1 section 3.1.3.2, RabbitMQ's `rabbit_exchange_type_fanout`.
 """
 
-from __future__ import annotations
-
-from typing import final
+from typing import final, override
 
 from mypy_extensions import i64
 
@@ -30,14 +28,18 @@ class FanoutExchange(Exchange):
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
         self._all_bindings = Bucket()
 
+    @override
     def key_class(self, address: bytes, start: i64) -> object:
         return 0
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self._all_bindings.destinations()
 
+    @override
     def _added(self, binding: Binding) -> None:
         self._all_bindings.add(binding)
 
+    @override
     def _removed(self, binding: Binding) -> None:
         self._all_bindings.remove(binding)

@@ -8,9 +8,7 @@ already been in the downstream virtual host.
 Source: RabbitMQ's `rabbit_federation_upstream_exchange` and `rabbit_federation_util`.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Binding, Bucket, Destination, Exchange, Table
@@ -46,15 +44,18 @@ class FederationUpstreamExchange(Exchange):
         self._downstream_vhost = arguments.get(DOWNSTREAM_VHOST)
         self._all_bindings = Bucket()
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         hops = None if headers is None else headers.get(RECEIVED_FROM)
         if may_forward(hops, self._max_hops, self._downstream_cluster, self._downstream_vhost):
             return self._all_bindings.destinations()
         return []
 
+    @override
     def _added(self, binding: Binding) -> None:
         self._all_bindings.add(binding)
 
+    @override
     def _removed(self, binding: Binding) -> None:
         self._all_bindings.remove(binding)
 

@@ -7,8 +7,6 @@ Intermediate values stay below 2**63, so compiled code (64-bit integers) and int
 (unbounded integers) agree.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

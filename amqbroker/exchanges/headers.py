@@ -14,10 +14,8 @@ bindings indexed under them, not on the total number of bindings.
 Source: AMQP 0-9-1 section 3.1.3.4, RabbitMQ's `rabbit_exchange_type_headers`.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import (
@@ -92,9 +90,11 @@ class HeadersExchange(Exchange):
         # The number of conditions on each header name. The names are encoded.
         self._condition_counts: dict[bytes, int] = {}
 
+    @override
     def routed_headers(self) -> dict[bytes, int] | None:
         return self._condition_counts
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         found = self._unconditional_bindings.copy()
         if headers is not None:
@@ -110,6 +110,7 @@ class HeadersExchange(Exchange):
                     _collect_matches(by_value.get(frozen_value), headers, frozen, found)
         return ordered_destinations(found)
 
+    @override
     def _validate(self, key: str, arguments: Table) -> None:
         if MATCH not in arguments:
             return
@@ -125,6 +126,7 @@ class HeadersExchange(Exchange):
                 "expected all, any, all-with-x, or any-with-x"
             )
 
+    @override
     def _added(self, binding: Binding) -> None:
         pattern = _Pattern(binding)
         self._patterns[binding.serial] = pattern
@@ -146,6 +148,7 @@ class HeadersExchange(Exchange):
                 by_value[condition.value] = candidates
             candidates[binding.serial] = pattern
 
+    @override
     def _removed(self, binding: Binding) -> None:
         pattern = self._patterns.pop(binding.serial)
         self._count_conditions(pattern, -1)

@@ -10,9 +10,7 @@ Source: RabbitMQ's `rabbit_sharding_exchange_type_modulus_hash`. The mapping of 
 differs from RabbitMQ's.
 """
 
-from __future__ import annotations
-
-from typing import final
+from typing import final, override
 
 from mypy_extensions import i64
 
@@ -37,6 +35,7 @@ class ModulusHashExchange(Exchange):
         # The sorted destinations, one per binding. Built lazily after the bindings change.
         self._destinations: list[Destination] | None = None
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         if self._destinations is None:
             self._destinations = sorted(
@@ -47,14 +46,17 @@ class ModulusHashExchange(Exchange):
             return []
         return [self._destinations[hash_text(routing_key) % count]]
 
+    @override
     def route_all(
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
         return self.route(routing_keys[0], headers)
 
+    @override
     def _added(self, binding: Binding) -> None:
         self._destinations = None
 
+    @override
     def _removed(self, binding: Binding) -> None:
         self._destinations = None
 

@@ -1,7 +1,5 @@
 """The exchange types by name, and the predeclared exchanges of every virtual host."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.errors import precondition_failed

@@ -8,8 +8,6 @@ Source: RabbitMQ's `rabbit_binary_parser` for the names, Erlang's `io:format` wi
 terms.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from decimal import Decimal
 from typing import Final

@@ -17,9 +17,7 @@ Other nodes are never visited. Unbinding prunes the trie.
 Source: AMQP 0-9-1 section 3.1.3.3, RabbitMQ's `rabbit_exchange_type_topic`.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
@@ -122,6 +120,7 @@ class TopicExchange(Exchange):
         self._step: i64 = 0
         self._words = Words()
 
+    @override
     def key_class(self, address: bytes, start: i64) -> object:
         """Return the numbers of the key's words as the digits of one integer.
 
@@ -141,6 +140,7 @@ class TopicExchange(Exchange):
             start = end + 1
         return digits
 
+    @override
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         step = self._step + 1
         reached: list[_Node] = []
@@ -163,6 +163,7 @@ class TopicExchange(Exchange):
         self._step = step
         return merge([node.bucket for node in reached if node.bucket is not None])
 
+    @override
     def _added(self, binding: Binding) -> None:
         node = self._root
         for word in split_words(binding.key):
@@ -172,6 +173,7 @@ class TopicExchange(Exchange):
             node.bucket = Bucket()
         node.bucket.add(binding)
 
+    @override
     def _removed(self, binding: Binding) -> None:
         words = split_words(binding.key)
         node = self._root

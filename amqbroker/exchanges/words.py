@@ -6,8 +6,6 @@ computed in place. An empty slot proves that the word is unknown, and a slot wit
 needs only a comparison. The dict resolves collisions, so they cannot make a lookup slow.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -4,8 +4,6 @@ A block's header is readable without a key, so that a query can skip the block. 
 whatever is damaged, and resumes at the next intact block.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from struct import Struct

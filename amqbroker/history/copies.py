@@ -1,7 +1,5 @@
 """Sends a node's blocks to other nodes, so that its history stays visible while it is down."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
@@ -20,7 +18,7 @@ UNSENT_MAX: Final = 4096
 SEND_TIMEOUT_S: Final = 5.0
 
 # Runs a command on a node. It takes the command's name, its arguments and the node.
-RunCommand = Callable[[str, Mapping[str, object], str], Awaitable[object]]
+type RunCommand = Callable[[str, Mapping[str, object], str], Awaitable[object]]
 
 
 def connected_nodes(broker: Broker) -> list[str]:

@@ -3,8 +3,6 @@
 An event is stored as one line of JSON. Its id starts with its time, so ids sort chronologically.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Finds the newest events that match a filter, in a node's files and among its unwritten events."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -31,7 +29,7 @@ DELETES_ALL_QUEUES: Final = "delete_vhost"
 # The words in the names of actions on exchanges.
 EXCHANGE_WORDS: Final = frozenset(("exchange", "bind", "unbind", "scheduled"))
 
-Record = dict[str, Any]
+type Record = dict[str, Any]
 
 
 class EventFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

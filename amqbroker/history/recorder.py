@@ -1,7 +1,5 @@
 """Reads a node's active queues once a minute, and turns their changes into rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Final, final

@@ -5,8 +5,6 @@ row, and a reader assumes that its levels stay the same until its next row. A ke
 levels that are not zero, so that a reader never has to look far back.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Iterator
@@ -48,7 +46,7 @@ ZERO_ROW: Final = Row()
 ZERO_LEVEL: Final = Level()
 # Tuples of numbers stand in for the two classes in large tables, because the garbage collector
 # stops tracking them.
-Numbers = tuple[int, ...]
+type Numbers = tuple[int, ...]
 
 
 def key_of(*names: str) -> bytes:

@@ -4,8 +4,6 @@ A time that no block covers is a gap, and so is the time between a lost block an
 or keyframe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
@@ -58,7 +56,7 @@ class Bucket:
 
 
 # Buckets by step and by source.
-Buckets = dict[int, dict[int, Bucket]]
+type Buckets = dict[int, dict[int, Bucket]]
 
 
 @final
@@ -171,7 +169,7 @@ def merge_copies(reports: Iterable[tuple[int, int, Bucket]], merged: Buckets) ->
         yield None
 
 
-Point = list[float | None]
+type Point = list[float | None]
 GAP: Final[Point] = [None] * (len(POINT_COLUMNS) - 1)
 
 

@@ -1,7 +1,5 @@
 """The tasks that record a node's charts and events, write them and copy them to other nodes."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final, final

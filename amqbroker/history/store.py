@@ -4,8 +4,6 @@ Only system calls run on a worker thread. Blocks are encoded and decoded on the 
 slices, because a thread would hold the GIL for longer. No method raises OSError.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator, Callable
 from functools import partial

@@ -8,8 +8,6 @@ A cluster node restarts in the same way after its journal has failed, so that it
 It waits longer before each attempt while the disk keeps failing.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import time

@@ -1,7 +1,5 @@
 """`stop_app`, `start_app` and the few other commands that a stopped broker accepts."""
 
-from __future__ import annotations
-
 import logging
 from typing import TYPE_CHECKING, Final
 

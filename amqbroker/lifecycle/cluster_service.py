@@ -6,8 +6,6 @@ the cluster's definitions. Only then does it accept clients. The node that found
 the initial definitions.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

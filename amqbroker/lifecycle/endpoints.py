@@ -1,7 +1,5 @@
 """The parts of a node that hold certificates, and their atomic reload."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from typing import Any, NamedTuple

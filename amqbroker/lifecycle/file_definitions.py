@@ -5,8 +5,6 @@ record, so an edit that precedes a restart counts too. Without that record, the 
 node has started counts as unedited.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator, Mapping

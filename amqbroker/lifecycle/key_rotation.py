@@ -1,7 +1,5 @@
 """Changes the encryption keys of a running broker, as part of a reload."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import final

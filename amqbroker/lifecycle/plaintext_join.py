@@ -1,7 +1,5 @@
 """Keeps a new node without a key out of an encrypted cluster that `install` could not reach."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -6,8 +6,6 @@ and its ZooKeeper servers are updated. Changed settings that take effect only at
 reported as needing a restart.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import final
@@ -37,7 +35,7 @@ from amqbroker.server.tls.inventory import CertificateInventory
 logger = logging.getLogger("amqbroker")
 
 # A function that reads the configuration file again. It raises ConfigError.
-ConfigReader = Callable[[], Config]
+type ConfigReader = Callable[[], Config]
 
 
 @final

@@ -1,7 +1,5 @@
 """Commands that change the configuration of a running node."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final, final

@@ -1,7 +1,5 @@
 """Closes links and connections, and flushes the journal, at the end of a clean shutdown."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

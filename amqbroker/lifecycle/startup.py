@@ -7,8 +7,6 @@ Shutdown closes the listeners, closes every connection with code 320, flushes th
 the data directory as clean.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

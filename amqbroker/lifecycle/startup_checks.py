@@ -4,8 +4,6 @@ A single broker that starts on a backup pauses all links. They belong to the
 original. In the copy, they would take messages from their remote sources.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from pathlib import Path

@@ -4,8 +4,6 @@ Source: RabbitMQ's `rabbit_amqqueue` (`delete`, `purge`), `rabbit_networking` (`
 `rabbit_mgmt_wm_exchange_publish`, `rabbit_mgmt_wm_queue_get`.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from codecs import utf_8_decode
 from itertools import islice

@@ -3,8 +3,6 @@
 The CLI imports this module, so it must not import the broker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum, auto
 from operator import attrgetter

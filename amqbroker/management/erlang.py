@@ -1,7 +1,5 @@
 """Formats JSON values as Erlang terms, as RabbitMQ does in its error messages."""
 
-from __future__ import annotations
-
 from amqbroker.exchanges.terms import term
 
 

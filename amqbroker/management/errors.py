@@ -1,7 +1,5 @@
 """The error of an administrative request, and its codes."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from amqbroker import errors as reply_codes

@@ -5,8 +5,6 @@ All flags are permanently enabled. Flags for RabbitMQ's internals are omitted.
 Source: RabbitMQ 3.13's `rabbit_core_ff`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker

@@ -5,8 +5,6 @@ The CLI uses this module too, so it must not import the broker.
 Source: RabbitMQ's `rabbit_shovel_mgmt_util` and `rabbit_federation_mgmt`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Finds the links that use a queue or an exchange, without visiting the other links."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple, final, override
 

@@ -1,7 +1,5 @@
 """Lets a user edit a link whose URIs were shown with `***` in place of their passwords."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, Final

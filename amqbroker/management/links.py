@@ -5,8 +5,6 @@ node that receives a request therefore starts from the definitions and adds the 
 nodes. Each link has exactly one row, even if two nodes run it or its node is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from typing import Any, Final
@@ -28,7 +26,7 @@ from amqbroker.transfer.relay.status import (
     LinkStatus,
 )
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 
 STATES: Final = (STARTING, RUNNING, BLOCKED, TERMINATED, PAUSED)
 # The fields of `LinkStatus` that are columns under the same name.

@@ -4,8 +4,6 @@ JSON cannot express timestamps, decimals and binary strings. Without this lookup
 such an argument could not be deleted, and an import of its export would add a second binding.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.exchanges.base import Destination, Exchange, Table, freeze

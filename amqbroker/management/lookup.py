@@ -1,7 +1,5 @@
 """Looks up virtual hosts, and validates the names of new objects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from amqbroker.core.broker import Broker

@@ -8,8 +8,6 @@ In these functions, `author` is the qualified name of the acting user, or "" for
 Source: RabbitMQ's `rabbit_runtime_parameters`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Final

@@ -1,7 +1,5 @@
 """The names of the RabbitMQ plugins whose features are built into this broker."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

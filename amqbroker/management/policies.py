@@ -6,8 +6,6 @@ policies have the same keys as in rabbitmqctl and in definitions files.
 Source: RabbitMQ's `rabbit_policy`, `rabbit_runtime_parameters`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

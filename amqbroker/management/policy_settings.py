@@ -4,8 +4,6 @@ Source: RabbitMQ's `rabbit_policies`, `rabbit_mirror_queue_misc`, `rabbit_queue_
 including their error messages.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Change the arguments or type of an existing queue, and pause or resume it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -8,8 +8,6 @@ A graph shows a virtual host as it is. plans/planned_graph.py shows it as a chan
 The methods that may visit many objects are generators, whose callers may pause at each `yield`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, final
 

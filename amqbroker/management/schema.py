@@ -1,14 +1,12 @@
 """Constructors for JSON schemas. Keyword arguments are JSON Schema keywords, such as `default`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 # The schemas of an object's fields, or of query parameters, by name.
-Fields = dict[str, Schema]
+type Fields = dict[str, Schema]
 
 # The schemas that `named` has declared.
 NAMED: Final[Fields] = {}

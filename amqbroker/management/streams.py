@@ -1,7 +1,5 @@
 """Finds streams, and lists and changes the offsets that they store for consumer names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

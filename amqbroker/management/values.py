@@ -7,8 +7,6 @@ that come from JSON get the types that a client library would choose.
 Source: RabbitMQ's `rabbit_misc:amqp_table`, `rabbit_mgmt_format:amqp_table`.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import b64encode
 from collections.abc import Mapping

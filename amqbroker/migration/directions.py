@@ -1,7 +1,5 @@
 """The differences between a cutover and a rollback: the queues, definitions and links."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from time import sleep

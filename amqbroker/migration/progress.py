@@ -1,7 +1,5 @@
 """Shows the progress of a migration on standard error."""
 
-from __future__ import annotations
-
 import shutil
 from collections import deque
 from collections.abc import Iterable

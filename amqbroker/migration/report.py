@@ -1,7 +1,5 @@
 """Prints the outcome of a run: the counts, the failures, the doubts, and the next step."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from typing import final
 

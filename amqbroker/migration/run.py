@@ -1,7 +1,5 @@
 """The steps of a migration: classify, import, move until the source stays empty, and report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import replace

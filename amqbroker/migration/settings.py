@@ -1,9 +1,7 @@
 """Notices the policies and parameters that an operator changes at the source during a run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from amqbroker.management.definitions.policy_targets import OPERATOR_POLICY
 from amqbroker.migration.messages.shovels import PREFIXES
@@ -23,11 +21,12 @@ class Setting(NamedTuple):
     def is_policy(self) -> bool:
         return self.kind in (POLICY, OPERATOR_POLICY)
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind.replace('_', ' ')} '{self.key.name}' in vhost '{self.key.vhost}'"
 
 
-Settings = dict[Setting, list[object]]
+type Settings = dict[Setting, list[object]]
 
 
 def setting_of(item: Item) -> Setting:

@@ -1,7 +1,5 @@
 """Collects the facts about both brokers, restricted to the virtual hosts of a run."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 from typing import final

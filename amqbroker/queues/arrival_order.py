@@ -10,8 +10,6 @@ The runs are not stored. Messages from before a restart or a failover are older 
 are ordered by their sampled arrival times (statistics/arrivals.py), and then lowest priority first.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, final
 

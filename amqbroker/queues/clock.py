@@ -20,8 +20,6 @@ skipped time does not count towards the age at which a message is deleted:
     16:00                                   the message expires
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, final
 

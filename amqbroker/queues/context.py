@@ -4,8 +4,6 @@ An object that needs attention at the end of the turn adds itself to one of the 
 on the object prevents duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final, final

@@ -3,8 +3,6 @@
 `Queue.discard` records the messages, and core/dead_letters/router.py routes them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

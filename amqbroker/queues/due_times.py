@@ -12,10 +12,8 @@ A node that begins to serve a queue first makes all messages ready. It then take
 pages list (waiting/restoring.py), and delivers nothing until it has finished.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 from zlib import crc32
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
@@ -53,7 +51,7 @@ IS_TASK: Final = 32
 IS_SYSTEM_TIME: Final = 64
 
 # A line id, and an index divided by PAGE_INDEXES.
-Page = tuple[int, int]
+type Page = tuple[int, int]
 
 
 @final
@@ -202,6 +200,7 @@ class DueTimes(StateWriter):
                 self._later_pages.pop(page, None)
                 self._save(page)
 
+    @override
     def write(self, budget: Budget) -> bool:
         self.write_urgent()
         for _ in range(budget.take(len(self._later_pages), RECORD_COST)):
@@ -249,6 +248,7 @@ class PageLoader(Job):
         # This makes get requests wait too.
         queue.needs_message_checks = True
 
+    @override
     def step(self, budget: Budget) -> bool:
         for _ in range(budget.take(len(self._pages), PAGE_INDEXES)):
             self.load(self._pages.pop())

@@ -1,7 +1,5 @@
 """A queue's reference to a message, together with its delivery state."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64, mypyc_attr

@@ -1,7 +1,5 @@
 """Reads a time from a message's header."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The stored form of a message that is not ready, such as a leased one or a dead letter."""
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Final, final
 

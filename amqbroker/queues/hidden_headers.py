@@ -5,8 +5,6 @@ Searching every delivery for them would be slow. Code that adds a message to a q
 `Queue.enable_header_hiding` if the message may have a hidden header.
 """
 
-from __future__ import annotations
-
 from amqbroker.queues.link_ids import may_have_link_id, without_link_id
 from amqbroker.wire.addresses import has_bcc, without_bcc
 from amqbroker.wire.escaped_headers import may_have_escaped_headers, unescape_headers

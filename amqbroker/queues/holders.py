@@ -4,8 +4,6 @@ Compaction, paging, searches and a clean shutdown must find every unsettled mess
 therefore registers here for as long as it may have any.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 

@@ -20,8 +20,6 @@ hop, and can pass through the same queue twice:
 Queue indexes cannot serve as ids, because a crash can give an index to a second message.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from random import Random
 from typing import Final, final

@@ -11,9 +11,7 @@ If a search has already found the messages, the scan goes straight to their inde
 nothing aside, and reads only the segments that contain them (queues/paging/lookup.py).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -345,6 +343,7 @@ class QueueScan(ReadHandler):
         self._reading_entry = entry
         return READING
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         """Return whether the message being read is still blocked or delayed."""
         entry = self._reading_entry
@@ -353,6 +352,7 @@ class QueueScan(ReadHandler):
             for each in self._queue.waiting_lists()
         )
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

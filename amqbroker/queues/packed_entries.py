@@ -8,11 +8,9 @@ A packed entry is in a segment and has no message in memory. Paging and compacti
 it, so `chunks` and `paging_chunks` omit it. `last`, `pop_last` and `copy` are not supported.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, insort
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -149,6 +147,7 @@ class PackedEntries(SortedEntries):
         self._account(1, size)
         return True
 
+    @override
     def remove(self, entry: QueueEntry) -> None:
         if not self.is_packed(entry):
             super().remove(entry)
@@ -208,9 +207,11 @@ class PackedEntries(SortedEntries):
 
     # Lookups of all entries.
 
+    @override
     def first(self) -> QueueEntry | None:
         return self.first_from(self._line.id, 0)
 
+    @override
     def first_from(self, line_id: i64, index: i64, key: i64 = 0) -> QueueEntry | None:
         entry = super().first_from(line_id, index, key)
         is_own = line_id == self._line.id
@@ -220,12 +221,14 @@ class PackedEntries(SortedEntries):
         packed = self._packed_between(index if is_own else 0, end, 1)
         return packed[0] if packed else entry
 
+    @override
     def between(self, line_id: i64, start: i64, end: i64, count_max: i64) -> list[QueueEntry]:
         entries = super().between(line_id, start, end, count_max)
         if line_id != self._line.id:
             return entries
         return merged(entries, self._packed_between(start, end, count_max), count_max)
 
+    @override
     def first_n(self, count_max: i64) -> list[QueueEntry]:
         return self.between(self._line.id, 0, INDEX_MAX, count_max)
 

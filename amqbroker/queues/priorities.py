@@ -23,8 +23,6 @@ Source: the number of levels and the default priority are those of RabbitMQ 4.3,
 level is the normal priority of RabbitMQ 4.2.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64

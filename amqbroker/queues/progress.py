@@ -5,8 +5,6 @@ tracks it too, from the deliveries and acknowledgements that it relays, and repo
 leader after a failover.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -3,8 +3,6 @@
 They have their own module so that the CLI can use them without importing the broker.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 READY: Final = "ready"

@@ -14,8 +14,6 @@ measured from when the message was enqueued. They are based on samples
 (queues/statistics/arrivals.py), so they may be a few seconds too low.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import TYPE_CHECKING, Final
 

@@ -9,10 +9,8 @@ A missing record means that the state is unknown. Releases before 0.6 maintain n
 are deleted once such a release has run on the data directory or has led the queue.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -104,10 +102,12 @@ class StateWriters(Job):
         self._by_queue.setdefault(writer.queue.id, []).append(writer)
         self.schedule_at(writer.queue.context.now + WRITE_INTERVAL_S)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._is_round_due = True
         super().on_timer(kind, now)
 
+    @override
     def step(self, budget: Budget) -> bool:
         if self._is_round_due and not self._due_ids:
             self._is_round_due = False

@@ -5,8 +5,6 @@ every message, a tapped stream the branch for its first message, and the routes 
 exchange are not plain. Taps go by name, so they are not tied to a node's role for the queue.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from amqbroker.message import Message

@@ -10,9 +10,7 @@ broker recovers its queues. queue_options.py lists the options of each type by i
 Source: RabbitMQ's `rabbit_queue_type`, `rabbit_classic_queue` and `rabbit_quorum_queue`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import mypyc_attr
 
@@ -183,10 +181,12 @@ class QueueType:
 
 @final
 class _QuorumType(QueueType):
+    @override
     def replica_count(self, arguments: Table, definition: Table) -> int | None:
         size = arguments.get("x-quorum-initial-group-size")
         return size if isinstance(size, int) and size > 0 else QUORUM_REPLICAS
 
+    @override
     def leader_strategy(self, arguments: Table, definition: Table) -> str:
         return _leader_locator(arguments, definition)
 

@@ -10,10 +10,8 @@ stay in memory. `Quota` limits the number of these entries across all queues of 
 entries (packed_entries.py) count by their size, which is about a tenth.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from librt.strings import BytesWriter
 from mypy_extensions import i64
@@ -178,17 +176,21 @@ class WaitingMessages(Holder):
         self.body_bytes = 0
         return entries
 
+    @override
     def redelivered_entries(self) -> list[QueueEntry]:
         held = self.entries
         found = [entry for chunk in held.chunks() for entry in chunk if entry.redelivered]
         return found + held.packed_redelivered() if isinstance(held, PackedEntries) else found
 
+    @override
     def held_entries(self) -> list[QueueEntry]:
         return self.entries.entries()
 
+    @override
     def held_slices(self) -> Iterator[list[QueueEntry]]:
         return iter(self.entries.chunks())
 
+    @override
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         return self.entries.paging_chunks(cutoffs)
 

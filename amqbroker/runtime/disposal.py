@@ -4,9 +4,7 @@ Dropping the last reference to 100,000 groups would free all of them in one long
 instead passes a list of them to `Disposal`, which only keeps them alive a little longer.
 """
 
-from __future__ import annotations
-
-from typing import Final, cast, final
+from typing import Final, cast, final, override
 
 from amqbroker.runtime.scheduler import Budget, Job, JobQueue
 
@@ -31,6 +29,7 @@ class Disposal(Job):
             self.unused.append((cast("list[object]", objects), max(work // len(objects), 1)))
             self.schedule()
 
+    @override
     def step(self, budget: Budget) -> bool:
         while self.unused and not budget.is_spent():
             objects, cost = self.unused[-1]

@@ -1,7 +1,5 @@
 """Log records as plain data. The core produces them and the I/O layer writes them."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final, final
 

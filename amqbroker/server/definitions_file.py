@@ -1,7 +1,5 @@
 """Imports the configured definitions at start-up, or checks them without starting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path

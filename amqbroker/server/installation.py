@@ -3,8 +3,6 @@
 Its configuration and its data are often on different disks, and either can be lost alone.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import suppress

@@ -8,8 +8,6 @@ therefore escaped, so that a client cannot split or forge a line.
 This module is compiled, because every connection logs at least two lines.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from functools import lru_cache

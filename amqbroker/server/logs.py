@@ -5,12 +5,10 @@ All loggers are children of `amqbroker`. Structured fields go in `extra`, not in
     logger.info("client connected", extra={"peer": "10.0.0.1:40000", "user": "ann"})
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import time
-from typing import Final, TextIO, final
+from typing import Final, TextIO, final, override
 
 from amqbroker.runtime.log import LogLine
 from amqbroker.server.log_text import format_field, format_line, timestamp
@@ -73,6 +71,7 @@ class TextHandler(logging.StreamHandler[TextIO]):
         super().__init__(stream)
         self._prefixes = level_prefixes(stream)
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         """Format a record as a single line, escaping the newlines in any traceback."""
         fields = {
@@ -108,11 +107,13 @@ def _json_handler(stream: TextIO) -> logging.Handler:
     class Formatter(JsonFormatter):
         """Formats an event as a JSON object with time, level, logger, message and extra fields."""
 
+        @override
         def format(self, record: logging.LogRecord) -> str:
             return prefixes.get(record.levelno, "") + without_url_credentials(
                 super().format(record)
             )
 
+        @override
         def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
             return timestamp(record.created)
 

@@ -1,7 +1,5 @@
 """The broker as a systemd service: its readiness, its log in the journal, and its sandbox."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_reader`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64

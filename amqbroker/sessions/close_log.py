@@ -1,7 +1,5 @@
 """Logs how a connection has ended, in one line."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.runtime import log

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_reader` (`handle_method0`), `rabbit_access_control`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from pamqp.base import Frame

@@ -2,9 +2,7 @@
 expires. A connection has at most one at a time.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.wire import handshake
@@ -31,6 +29,7 @@ class Deadline(TimerTarget):
             self._client.broker.timers.cancel(self._timer)
             self._timer = None
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Close the connection after a handshake timeout, a close timeout or credential expiry."""
         client = self._client

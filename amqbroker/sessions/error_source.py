@@ -1,7 +1,5 @@
 """Identifies the channel and method that caused a protocol error."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.errors import AmqpError

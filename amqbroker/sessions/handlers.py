@@ -6,8 +6,6 @@ in the parser and do not use this table.
 Source: AMQP 0-9-1 and RabbitMQ's extensions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 

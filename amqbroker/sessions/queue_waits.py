@@ -11,10 +11,8 @@ queue. Requeueing them can take several turns (teardown.py), so a command that c
 deletes messages also waits for the channels that were closed before it.
 """
 
-from __future__ import annotations
-
 from copy import copy
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from pamqp.base import Frame
 
@@ -78,6 +76,7 @@ class DeferredCommand(WaitingGet):
         self._wait = Wait(is_for_messages=True)
         channel.suspend(self._wait, Method(channel.number, self._frame))
 
+    @override
     def is_active(self) -> bool:
         """Return whether the channel is still waiting on this command."""
         return self._channel.wait is self._wait
@@ -95,6 +94,7 @@ class DeferredCommand(WaitingGet):
         else:
             self.complete()
 
+    @override
     def can_complete(self, queue: Queue) -> bool:
         """Return whether the consumers that were undecided have taken what they can."""
         queue.catch_up()
@@ -112,6 +112,7 @@ class DeferredCommand(WaitingGet):
         is_readable = backlog is not None and not backlog.is_tampered()
         return is_readable and queue.served().needs_head_read
 
+    @override
     def complete(self) -> None:
         """Execute the command, unless the queue is reading messages in order to drop them."""
         if self._awaits_drops():
@@ -119,6 +120,7 @@ class DeferredCommand(WaitingGet):
         else:
             self.abandon()
 
+    @override
     def abandon(self) -> None:
         """Execute the waiting command and any commands that were deferred after it."""
         channel = self._channel

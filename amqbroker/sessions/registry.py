@@ -4,9 +4,7 @@ Code on the message path reads `Client.registry` or `Node.registry`. Other code 
 broker calls `registry_of`, which costs a type check.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.connections import Connection, Connections
@@ -72,12 +70,15 @@ class SessionRegistry(Connections):
         """
         return [client for client in self.clients.values() if not client.proxy_for]
 
+    @override
     def all(self) -> list[Connection]:
         return list(self.clients.values())
 
+    @override
     def get(self, connection_id: int) -> Connection | None:
         return self.clients.get(connection_id)
 
+    @override
     def holders(self) -> list[Holder]:
         result: list[Holder] = [*self.internal_channels, *self.closing_channels.values()]
         for client in self.clients.values():
@@ -88,6 +89,7 @@ class SessionRegistry(Connections):
                     result.append(channel)  # noqa: PERF401
         return result
 
+    @override
     def internal_holders(self) -> list[Holder]:
         return list(self.internal_channels)
 

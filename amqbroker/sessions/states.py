@@ -6,8 +6,6 @@ The handshake has its own state machine (wire/handshake.py). The connection's st
 - DONE: the I/O layer sends the remaining output and closes the socket.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 RUNNING: Final = 0

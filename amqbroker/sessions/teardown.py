@@ -1,8 +1,6 @@
 """Cleanup jobs for closed channels and connections, which may span several turns."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.consumers import REFERENCES_PER_CONSUMER
@@ -56,6 +54,7 @@ class RequeueJob(Job):
         # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
         self._waiting: list[tuple[Queue, Consumers]] = []
 
+    @override
     def step(self, budget: Budget) -> bool:
         channel = self._channel
         broker = channel.client.broker
@@ -157,6 +156,7 @@ class ExclusiveQueueCleanup(Job):
         self.queues = list(broker.exclusive_queues.get(owner, {}).values())
         self.queues.reverse()
 
+    @override
     def step(self, budget: Budget) -> bool:
         self._delete_some(budget)
         cleanup = self._broker.cleanup

@@ -6,8 +6,6 @@ object, so a late answer cannot resume a channel that has closed or now waits fo
 A command that must hold up its whole connection raises `MustWait` instead (runtime/scheduler.py).
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -29,8 +29,6 @@ after the mark. Other files need neither step, because nothing references a segm
 mark until its sync has succeeded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, final

@@ -6,8 +6,6 @@ of the file is undefined: reads may return bytes that exist only in the page cac
 sync will write.
 """
 
-from __future__ import annotations
-
 from typing import Final, Protocol
 
 # The plugins that `rabbitmqctl` has enabled (cli/rabbitmq/plugins.py).

@@ -8,8 +8,6 @@ a single broker keeps delivering. It therefore has a second copy on a memory fil
 both at the next start. After a reboot it cannot rule out such a failure, and trusts no horizon.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, final
 

@@ -12,8 +12,6 @@ Delivery order is by descending id, except that the base line precedes all added
 *urgent* ones (queues/priorities.py).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

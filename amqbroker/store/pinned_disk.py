@@ -10,8 +10,6 @@ A crash during a hold leaves obsolete files. The next startup removes them or, f
 replays them harmlessly.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.store.disk import Disk, DiskFile

@@ -7,8 +7,6 @@ Invariants of `Ranges`: `_firsts` and `_lasts` are sorted and equally long, rang
 nor touch, and `total` is the number of indexes in the set.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from typing import Final, final
 

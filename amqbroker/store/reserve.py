@@ -5,8 +5,6 @@ take that space before consumers have emptied a file, so the last reserve is del
 immediately before writing a batch that deletes files.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import shake_128
 from typing import Final, final

@@ -5,8 +5,6 @@ full disk, or after a release that writes no copy has run. That is not damage. A
 usable if the journal still has every later block, which recovery checks in any case.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import final
 

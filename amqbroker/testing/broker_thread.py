@@ -1,7 +1,5 @@
 """Runs a broker in a background thread."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import selectors
@@ -11,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 import anyio
 from anyio.from_thread import BlockingPortal, start_blocking_portal
@@ -50,6 +48,7 @@ class ThreadEnvironment(Environment):
         self._wall_lead_s = 0.0
         self.follow_wall_clock()
 
+    @override
     def wall_time(self) -> float:
         """Return the wall-clock time, including the offset."""
         return self.clock() + self._wall_lead_s + self.clock_offset_s
@@ -67,6 +66,7 @@ class ThreadEnvironment(Environment):
             self.runner.node.check_clock(self.runner.now, suspended_s=step_s)
             self.runner.end_turn()
 
+    @override
     def on_start(self, runner: Runner, commands: Commands) -> None:
         """Keep references to the broker's runner and commands once it has started."""
         self.runner, self.commands = runner, commands
@@ -75,6 +75,7 @@ class ThreadEnvironment(Environment):
 class RealTimeLoop(asyncio.SelectorEventLoop):
     """An event loop whose clock keeps running if a test freezes `time`."""
 
+    @override
     def time(self) -> float:
         return time.clock_gettime(time.CLOCK_MONOTONIC)
 
@@ -86,6 +87,7 @@ class WakingSelector(selectors.DefaultSelector):
         super().__init__()
         self._on_wake = on_wake
 
+    @override
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         events = super().select(timeout)
         self._on_wake()

@@ -1,14 +1,12 @@
 """An in-process cluster for tests, whose nodes can be killed, paused and partitioned."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from threading import Event
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
@@ -59,6 +57,7 @@ class PartitionablePeers(Peers):
                 connection.transport.resume_reading()
         self._cut_peer_ids.clear()
 
+    @override
     async def connect(self, peer_id: str, address: str) -> None:
         """Connect to a node. If the connection to that node is cut, the attempt times out."""
         if peer_id in self._cut_peer_ids:
@@ -76,10 +75,12 @@ class _NodeEnvironment(ThreadEnvironment):
         self._coordinator_state = coordinator_state
         self.partitionable: PartitionablePeers | None = None
 
+    @override
     def coordinator(self, cluster: ClusterConfig, peers: Peers) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
         return InMemoryCoordinator(self._coordinator_state)
 
+    @override
     def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
         """Return peer connections that support simulated partitions."""
         self.partitionable = PartitionablePeers(runner, access)
@@ -101,6 +102,7 @@ class _Node(BrokerThread):
         assert self._environment.partitionable is not None
         return self._environment.partitionable
 
+    @override
     def peer_transports(self) -> list[asyncio.Transport | None]:
         return [connection.transport for connection in self.peers.connections.values()]
 
@@ -141,12 +143,14 @@ class _Node(BrokerThread):
             self._resume_event.set()
             self._resume_event = None
 
+    @override
     def kill(self) -> None:
         """Stop the node immediately, even if it is paused."""
         self.runner.halt()
         self.resume()
         super().kill()
 
+    @override
     def begin_stop(self) -> None:
         """Unfreeze the node and start a graceful shutdown."""
         self.resume()
@@ -209,6 +213,7 @@ class Cluster(Inspection):
         self._is_healthy = True
         self._wait_until_formed()
 
+    @override
     def _responsive_threads(self) -> list[BrokerThread]:
         threads: list[BrokerThread] = [
             thread for thread in self._nodes.values() if thread.is_responsive()

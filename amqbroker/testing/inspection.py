@@ -1,7 +1,5 @@
 """Lets a test inspect the queues and messages of a broker or cluster."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass, fields

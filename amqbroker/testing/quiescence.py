@@ -4,8 +4,6 @@ A publish without confirms returns as soon as its bytes are in the socket. Witho
 test could inspect a queue before the broker has read them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import time

@@ -4,8 +4,6 @@ Deadlines of messages follow the wall clock, which a test broker can set. The ti
 consumers share the monotonic clock with heartbeats, so each of them is advanced separately.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

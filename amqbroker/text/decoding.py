@@ -1,7 +1,5 @@
 """Decoding of the text that users supply, and what its JSON and YAML readers share."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Generator
 from io import BufferedReader, TextIOWrapper

@@ -4,8 +4,6 @@ A thread would not help, because the parser holds the GIL. Objects are parsed me
 arrays element by element. Each element is left to the standard parser.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter
@@ -27,7 +25,7 @@ _ESCAPED_SURROGATE: Final = re.compile(
 _ENCODED_SURROGATE: Final = re.compile(rb"\xed[\xa0-\xbf]")
 
 # Returns a value and the position after it.
-_Part = Generator[None, None, tuple[Any, int]]
+type _Part = Generator[None, None, tuple[Any, int]]
 
 
 class LoneSurrogateError(ValueError):

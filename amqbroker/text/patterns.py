@@ -5,8 +5,6 @@ Patterns match Unicode characters here, whereas RabbitMQ matches bytes. In both,
 match.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Final, final

@@ -1,7 +1,5 @@
 """Redacts passwords and other secrets in reports, settings listings and error messages."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -7,8 +7,6 @@ anchor, which therefore get their types where they are used.
 Errors never quote a value, a tag or an alias, because each may be a password without quotes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -27,7 +25,7 @@ CHARACTERS_PER_VALUE: Final = 20
 QUOTE_ADVICE: Final = "put a value in quotes if it begins with a symbol such as #, *, ! or &"
 
 # The keys that lead to a value. Lists do not appear in it.
-Path = tuple[str, ...]
+type Path = tuple[str, ...]
 
 
 class YamlError(ValueError):

@@ -1,7 +1,5 @@
 """The forms that text takes in a message body, which a filter matches without parsing the body."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Final

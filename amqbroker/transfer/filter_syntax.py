@@ -11,8 +11,6 @@ selection.py defines what the fields mean. This module does not import the broke
 can use it.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import takewhile
 from typing import Any, Final

@@ -5,10 +5,8 @@ makes a queue drop a message, passes a deduplication window, and skips a unique 
 has already.
 """
 
-from __future__ import annotations
-
 from io import BytesIO
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -258,12 +256,15 @@ class Import(Publisher):
 
     # The `Publisher` interface.
 
+    @override
     def defer_confirm(self, sequence: i64) -> None:
         self._deferred[sequence] = True
 
+    @override
     def on_accepted(self, sequence: i64) -> None:
         self._deferred.pop(sequence, None)
 
+    @override
     def on_refused(self, sequence: i64) -> None:
         self._deferred.pop(sequence, None)
         if self.first_unconfirmed < 0 or sequence <= self.first_unconfirmed:

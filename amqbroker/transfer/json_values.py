@@ -4,8 +4,6 @@ The file has one object per line, until a line begins an array or an indented ob
 it is a series of objects and arrays of objects in any layout.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, TextIO, final

@@ -7,11 +7,9 @@ the queue's leader fails. In a planned handover, the next leader continues the l
 next start after a clean stop.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -215,6 +213,7 @@ class Leases(ExternalHolder):
             return True
         return lease.settle(number, outcome)
 
+    @override
     def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Abort the leases on a queue that this node no longer leads, and return their entries."""
         entries: list[QueueEntry] = []
@@ -230,9 +229,11 @@ class Leases(ExternalHolder):
             if lease.owner is not None:
                 del lease.owner.leases[lease.name]
 
+    @override
     def held_entries(self) -> list[QueueEntry]:
         return [entry for lease in self._leases.values() for entry in lease.entries.values()]
 
+    @override
     def release_entries(self) -> None:
         self._leases = {}
 
@@ -261,6 +262,7 @@ class LeaseOwner(TimerTarget):
                 lease.end(REQUEUE if lease.is_handed_out() else UNSEEN)
         return not self.refusal
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         owners, key = self._registry.owners, self.requester.key()
         if self.leases and self.check_access():
@@ -439,6 +441,7 @@ class Lease(TimerTarget):
             self._on_ready()
         return entries
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Requeue the unsettled messages when the lease expires."""
         self._timer = None
@@ -492,32 +495,39 @@ class LeaseConsumer(Consumer):
         self._lease = lease
         self._count = count
 
+    @override
     def can_take(self) -> bool:
         """Return whether the lease is below its count and size limits."""
         return (
             len(self._lease.received_messages) < self._count and self._lease.bytes < LEASE_BYTES_MAX
         )
 
+    @override
     def must_defer_delivery(self, publisher: int) -> bool:
         """Return True, so that the lease receives all of a turn's messages as one batch at the end
         of the turn.
         """
         return True
 
+    @override
     def send(self, entry: QueueEntry) -> None:
         """Add the entry to the lease."""
         self.unacked += 1
         self._lease.add_entry(entry)
 
+    @override
     def send_direct(self, message: Message) -> None:
         """Never called, because a lease does not consume in no-ack mode."""
         raise AssertionError(self.tag)
 
+    @override
     def became_blocked(self) -> None:
         """Do nothing: the lease is full, and this consumer is about to be removed."""
 
+    @override
     def rules_changed(self) -> None:
         """Do nothing: leases have their own expiry time and ignore consumer timeouts."""
 
+    @override
     def queue_deleted(self) -> None:
         self._lease.queue_deleted()

@@ -1,7 +1,5 @@
 """The queues and exchanges of this broker that a link's parameter uses."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The list of the kinds of links that the broker runs."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.transfer.federation.provider import FederationProvider

@@ -12,8 +12,6 @@ The reader also takes the messages that `get`, `peek` and `tail` show, also thos
 They have further fields, plain header values only, and possibly a truncated body.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from binascii import a2b_base64, b2a_base64

@@ -7,8 +7,6 @@ Messages stay in their wire encoding, so the broker neither decodes nor encodes 
 The header has the body's full size, even if a tail has truncated the body.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Final
 

@@ -4,10 +4,8 @@ A tail is open on every node, and each node sees only its own part: the arrivals
 leads, or the messages that it routes. A tail therefore follows a queue to its next leader.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -61,6 +59,7 @@ class Tail(Tap):
         # A full buffer stays closed until it is empty, so all skipped messages follow its last one.
         self._skipped_count: i64 = 0
 
+    @override
     def offer(self, message: Message) -> None:
         if not self.selection.selects_all:
             origin = origin_of(message.header, self._trusts_publishers)
@@ -136,6 +135,7 @@ class Tails(TimerTarget):
             tail.vhost.queue_taps.remove(tail.name, tail)
         self._set_timer()
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._timer = None
         for key, tail in list(self.by_id.items()):

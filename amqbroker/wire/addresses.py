@@ -6,8 +6,6 @@ BCC keys stay in the stored header, because dead letters are routed by them too.
 invisible to clients, so they are stripped from every message that leaves the broker.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter

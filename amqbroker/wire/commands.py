@@ -5,9 +5,7 @@ basic.ack. Every other method becomes a `Method` that wraps a pamqp frame object
 lists their classes. A server's basic.deliver with its content is a `Delivery`.
 """
 
-from __future__ import annotations
-
-from typing import final
+from typing import final, override
 
 from mypy_extensions import i64, mypyc_attr
 from pamqp.base import Frame
@@ -76,6 +74,7 @@ class Rejection(Method):
         self.is_nack = is_nack
 
     @property
+    @override
     def frame(self) -> Frame:
         if self.is_nack:
             return m.BasicNack(self.delivery_tag, False, self.requeue)

@@ -8,8 +8,6 @@ than DEPTH_MAX. The parser replaces each with an ordinary header in the same pos
 Every release can store, edit and replicate such a message. Consumers receive the original bytes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter

@@ -9,8 +9,6 @@ Source: AMQP 0-9-1 section 4.2.3; RabbitMQ's `rabbit_command_assembler` and `rab
 limits.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 METHOD: Final = 1

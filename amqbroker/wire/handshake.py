@@ -12,8 +12,6 @@ error for tune-ok; for the others it just closes the socket.
 Source: AMQP 0-9-1 sections 2.2.4 and 4.2.2; RabbitMQ's `rabbit_reader`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, final
 

@@ -13,8 +13,6 @@ not valid UTF-8 (such as a password) is decoded with surrogate escapes.
 Source: AMQP 0-9-1 section 4.2.5; RabbitMQ's `rabbit_framing_amqp_0_9_1`.
 """
 
-from __future__ import annotations
-
 from typing import Final, cast, final
 
 from librt.strings import (

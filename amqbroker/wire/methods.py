@@ -17,8 +17,6 @@ This module is not compiled, because mypyc cannot subclass a nested class.
 Source: AMQP 0-9-1 reference, "classes"; RabbitMQ's amqp-rabbitmq-0.9.1.json.
 """
 
-from __future__ import annotations
-
 import re
 from typing import ClassVar, Final
 

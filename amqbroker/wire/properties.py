@@ -18,8 +18,6 @@ Source: AMQP 0-9-1 section 4.2.6.1; RabbitMQ's `rabbit_framing_amqp_0_9_1` (`dec
 which rejects trailing bytes and a second flags word.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Final, final
 

@@ -5,8 +5,6 @@ would receive. This input comes from a trusted node and consists of complete fra
 one body frame per message, so it is not validated.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import read_i16_be, read_i32_be, read_i64_be

@@ -6,8 +6,6 @@ identity. Handlers do both to a frame that omits its queue's name or has the no-
 are never shared. Neither is a login, which has a password.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

@@ -23,8 +23,6 @@ the precision of doubles, truncates long keys and rejects bytes.
 Source: RabbitMQ's `rabbit_binary_parser` and `rabbit_binary_generator`, AMQP 0-9-1 errata.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final, cast

@@ -8,8 +8,6 @@ follow exactly as they were published. wire/methods.py encodes all other methods
 Source: AMQP 0-9-1 sections 1.8.3 (basic methods) and 4.2.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter, write_i16_be, write_i32_be, write_i64_be

@@ -1,7 +1,5 @@
 """A minimal AMQP client, which leaves most of the machine's CPU time to the brokers."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import secrets

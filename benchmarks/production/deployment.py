@@ -1,7 +1,5 @@
 """Starts amqbroker or RabbitMQ on simulated disks and a simulated network."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import mmap

@@ -1,7 +1,5 @@
 """The receivers and the checks of one cell of benchmarks/overload.py."""
 
-from __future__ import annotations
-
 import asyncio
 import http.client
 import json

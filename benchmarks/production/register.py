@@ -1,7 +1,5 @@
 """Watches the register of a cluster in ZooKeeper, to count its writes and time its bypasses."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs one workload on a deployment, injects its fault, and collects its figures."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

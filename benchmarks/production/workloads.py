@@ -1,7 +1,5 @@
 """The workloads, and the rows that combine them with faults."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs the scenarios in parallel, each with its own brokers. Takes a little over half an hour."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

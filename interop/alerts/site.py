@@ -1,7 +1,5 @@
 """A broker or a cluster, with its own Prometheus and its Celery workers."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

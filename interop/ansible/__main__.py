@@ -5,8 +5,6 @@ second nothing. The modules are from the community.rabbitmq collection in the Py
 `ansible`, which is downloaded if it is not installed.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -4,8 +4,6 @@ The run fails if an application does not resume, or if a message that its framew
 is never handled. The programs count their messages in files, outside the broker.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -4,8 +4,6 @@ Every task must run once, and the DAG must succeed. The argument is an environme
 apache-airflow and apache-airflow-providers-celery.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sqlite3

@@ -1,7 +1,5 @@
 """Start a Celery worker and check it: python -m interop.celery_app --uri URI --prefix PREFIX"""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 All names on the broker start with the run's prefix, which isolates concurrent runs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Checks of the broker features that a Celery worker relies on."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

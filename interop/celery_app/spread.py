@@ -5,8 +5,6 @@ The transient queues for commands, replies, results and events are on their cons
 their messages also cross nodes.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from interop import cluster

@@ -1,7 +1,5 @@
 """Variants of the application: quorum queues, priorities, autoscaling and broker restarts."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

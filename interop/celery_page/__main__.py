@@ -1,7 +1,5 @@
 """Run the checks of the Celery guide, which start their own brokers."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """One check for each claim of the Celery guide."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

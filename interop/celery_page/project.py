@@ -1,7 +1,5 @@
 """A Celery project assembled from the code blocks of a page."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import re

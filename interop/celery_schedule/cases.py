@@ -1,7 +1,5 @@
 """The cases, and their Celery application. As a program, this is a worker."""
 
-from __future__ import annotations
-
 import sys
 import time
 from typing import Any, Final, NamedTuple

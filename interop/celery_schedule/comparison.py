@@ -1,7 +1,5 @@
 """Compare two brokers, of which one has `schedule-header` in a policy for all queues."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """Send one Celery task that keeps failing, then check and print the trace that a receiver gets."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Run every client through the checklist and print a table of results."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

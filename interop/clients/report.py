@@ -4,8 +4,6 @@ Rows are checks and columns are clients, split into blocks that fit the width. C
 own checks get a separate block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Runs one client as a subprocess and parses its results."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The encryption examples in docs/ENCRYPTION.md run unmodified, also on a full disk."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

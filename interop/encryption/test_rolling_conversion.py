@@ -1,7 +1,5 @@
 """A cluster is encrypted one node at a time, while a client publishes to a quorum queue."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import threading

@@ -4,8 +4,6 @@ Prints the longest client pause for each kind of fault. If a guarantee was viola
 is 1 and the logs of all processes are kept at the path shown on the last line.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

@@ -1,7 +1,5 @@
 """Ordinary applications that never reconnect, and so must notice nothing but a wait."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

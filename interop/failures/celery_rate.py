@@ -5,8 +5,6 @@ leader is killed twice, and restarted. The exit code is 1 if a second has more t
 allows, or if the mean between the failovers is not within 2% of the limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

@@ -1,7 +1,5 @@
 """A Celery application with late acknowledgements, whose queue has a delivery rate limit."""
 
-from __future__ import annotations
-
 import os
 import time
 from typing import Final

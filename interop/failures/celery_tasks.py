@@ -1,7 +1,5 @@
 """A Celery application with default settings, apart from its broker addresses."""
 
-from __future__ import annotations
-
 import os
 from typing import Final
 

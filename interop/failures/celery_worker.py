@@ -4,8 +4,6 @@ Starts a three-node cluster and a worker connected to the controller. Each node 
 starting with the controller. The worker must resume processing tasks within 5 seconds.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -5,8 +5,6 @@ confirms only if very many are outstanding. A message still unconfirmed when its
 is not republished, so it may or may not arrive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from typing import Any, Final

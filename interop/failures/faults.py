@@ -1,7 +1,5 @@
 """The faults. Each breaks one component for a while and then repairs it."""
 
-from __future__ import annotations
-
 import random
 import signal
 import time

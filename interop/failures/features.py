@@ -3,8 +3,6 @@
 Each has its own quorum queues, and fails over to the next broker when it loses its connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

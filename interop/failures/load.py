@@ -1,7 +1,5 @@
 """Runs all clients in a separate thread."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Coroutine

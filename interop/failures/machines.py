@@ -1,7 +1,5 @@
 """The processes of a run: three brokers with their disks, and three ZooKeeper servers."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

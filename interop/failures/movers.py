@@ -3,8 +3,6 @@
 Whichever node dies, they may be delayed by only a few seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A minimal DNS server for the simulated hosts, which a fault can silence."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from contextlib import suppress

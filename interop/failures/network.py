@@ -4,8 +4,6 @@ The run has its own network, mount and PID namespaces, so the kernel cleans ever
 the run ends. Clients reach the brokers over a second network, which is never cut.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Each class records what the clients of one queue observed, and reports violation
 record. Messages are identified by number.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection
 

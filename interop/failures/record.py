@@ -1,7 +1,5 @@
 """The record of a run: each publish, its outcome, and how long each client waited."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Faults that end before the deadline, and may cost the applications of bystanders.py only time."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -4,8 +4,6 @@ PYTHON has a release that is too old for a rolling upgrade. One node is first up
 must refuse to start without disturbing the others.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -4,8 +4,6 @@ One publisher fails over between the brokers. Each broker has a consumer without
 resumes after its last offset, and a consumer with a name that all three share.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

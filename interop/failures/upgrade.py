@@ -1,7 +1,5 @@
 """A rolling upgrade or rollback, carried out like a series of faults."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

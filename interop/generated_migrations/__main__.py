@@ -4,8 +4,6 @@ Every consumer must get the same messages as in an undisturbed RabbitMQ. If the 
 migrate under live traffic, the run follows the steps for stopped clients instead.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

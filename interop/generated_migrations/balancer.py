@@ -1,7 +1,5 @@
 """Puts the nodes of a RabbitMQ cluster behind one address, with HAProxy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The publishers and consumers of a deployment. They run only while their methods are called."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """Declares an estate in two brokers, and deletes it again."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, Final
 

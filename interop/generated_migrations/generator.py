@@ -4,8 +4,6 @@ An estate has several routes. Each is a random walk from a publisher through exc
 links to its consumers. The generator does not predict which messages arrive: RabbitMQ does.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """An estate: definitions, links and clients, without the addresses of any brokers."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple

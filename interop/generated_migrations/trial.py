@@ -5,8 +5,6 @@ messages, and the consumers of both must have received the same. The comparison 
 the end, because a rollback would hide the messages that the cutover left behind.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections import Counter

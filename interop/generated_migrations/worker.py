@@ -3,8 +3,6 @@
 Its arguments are the broker's URI and the queue type. It prints the number of each task.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -3,8 +3,6 @@
 The cluster has its own mount, PID and network namespaces, so the kernel cleans it up.
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import os

@@ -1,7 +1,5 @@
 """Starts etcd, the API server, the controllers and the scheduler, and makes API requests."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import ssl

@@ -3,8 +3,6 @@
 It runs a pod's first container with its probes and preStop hook, and reports the pod's status.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

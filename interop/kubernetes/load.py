@@ -1,7 +1,5 @@
 """Publishes numbered messages through a Service, and checks that every confirmed one is kept."""
 
-from __future__ import annotations
-
 import ssl
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The pods' network and its name server. No packet can leave it."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

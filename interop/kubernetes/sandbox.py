@@ -3,8 +3,6 @@
 An image consists of this machine's software, and the ENV and ENTRYPOINT of config/Containerfile.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

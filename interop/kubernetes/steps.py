@@ -1,7 +1,5 @@
 """The steps of the test. Each starts and ends with a healthy release, so any can run alone."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

@@ -1,7 +1,5 @@
 """Starts amqbroker or RabbitMQ with the HTTP API, shovels and federation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

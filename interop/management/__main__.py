@@ -4,8 +4,6 @@ RabbitMQ's.
 `--pictures docs/pictures` takes the documentation's screenshots instead.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

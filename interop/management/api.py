@@ -1,7 +1,5 @@
 """A minimal client for a broker's HTTP API."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from base64 import b64encode

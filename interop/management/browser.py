@@ -1,7 +1,5 @@
 """Drive the web UI in a real browser. `chromium` and `chromedriver` must be on the PATH."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ A field differs if only one broker has it, or if its type differs. DIFFERENCES.m
 intended differences with their reasons.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The load covers what the UI must explain: Celery tasks, retries, a stuck group, 
 paused queue and a queue without consumers.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Forms change only what the user edits, and keep the changes of others."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """Browser tests on a cluster whose nodes are killed."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

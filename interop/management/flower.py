@@ -1,7 +1,5 @@
 """Check that Flower, Celery's monitoring tool, shows amqbroker's queues and their lengths."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

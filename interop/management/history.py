@@ -1,7 +1,5 @@
 """The web UI shows who did what in a timeline, and marks events and gaps in the charts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Large messages and long lists cause a bounded amount of work in the browser and the broker."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """No view of the web UI is wider than the window, and no table hides a column."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import pika

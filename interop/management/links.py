@@ -1,7 +1,5 @@
 """The web UI creates, shows and controls shovels and federation upstreams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The web UI reports what has happened, no more and no less."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from collections.abc import Callable

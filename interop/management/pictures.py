@@ -3,8 +3,6 @@
 Install the Inter font to match the existing ones, and `pngquant` to keep the files small.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import time

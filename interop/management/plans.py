@@ -1,7 +1,5 @@
 """The web UI shows the broker's plan before it destroys messages, or ends clients."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from tempfile import NamedTemporaryFile

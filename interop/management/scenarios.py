@@ -1,7 +1,5 @@
 """Browser tests of the web UI. They share one broker, so each uses its own queue names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The web UI finds, counts, pages through and acts on messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The web UI shows messages in every state, decodes them, and counts them correctly."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Final

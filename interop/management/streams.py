@@ -1,7 +1,5 @@
 """The web UI declares a stream, and shows its offsets, consumer names and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Run every subcommand of Debian's `rabbitmqadmin` against amqbroker."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The web UI changes exactly the queue, exchange or binding that the user has chosen."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """The web UI warns before it locks a user out, and shows all of a user's permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -6,8 +6,6 @@ SIGKILL and started again. Every message must arrive and every task must run. Fi
 must return new messages.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

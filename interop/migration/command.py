@@ -1,7 +1,5 @@
 """Runs `amqbroker ctl migrate` as a process that a scenario can interrupt."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -5,8 +5,6 @@ once. The clients' own counts must show that no message is lost, and the backlog
 without clients must arrive unchanged, in order and without duplicates.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

@@ -1,7 +1,5 @@
 """An untidy estate: queues with limits, odd messages, streams, and links to another site."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace

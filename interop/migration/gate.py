@@ -1,7 +1,5 @@
 """Holds a migration at a given number of deliveries, so that a kill cannot come too late."""
 
-from __future__ import annotations
-
 import threading
 
 

@@ -1,7 +1,5 @@
 """Fills queues with numbered messages and counts them afterwards, with the load generator."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from pathlib import Path

@@ -4,8 +4,6 @@ With quorum queues, Celery routes a delayed task through a chain of TTL queues t
 selects. The task reaches its worker only if the migration preserves that key.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

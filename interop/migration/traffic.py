@@ -1,7 +1,5 @@
 """Live clients that can be switched to another broker, and count their messages themselves."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Execute the commands of docs/PRODUCTION.md on test machines. Needs root and systemd-nspawn."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from pathlib import Path

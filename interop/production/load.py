@@ -1,7 +1,5 @@
 """Runs applications.py, and accounts for its messages from the clients' own records."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

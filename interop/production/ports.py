@@ -1,7 +1,5 @@
 """Compares the page's table of ports with what the test machines do for a stranger."""
 
-from __future__ import annotations
-
 import json
 import re
 import socket

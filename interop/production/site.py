@@ -4,8 +4,6 @@ The run has its own mount, PID and network namespaces, which act as the operator
 kernel therefore cleans up however the run ends, except for the machines' cgroups.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The procedures of the page, in the order in which a cluster lives through them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Changes a cluster as configuration management does: on all machines at once, without checks."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

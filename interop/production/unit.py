@@ -1,7 +1,5 @@
 """A single broker under its systemd unit: backups, the sandbox, reloads, the journal, hangups."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import shlex

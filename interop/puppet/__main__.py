@@ -9,8 +9,6 @@ gets a private copy of that directory, and a network namespace in which the brok
 ports.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

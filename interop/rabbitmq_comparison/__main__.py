@@ -5,8 +5,6 @@ difference, or if a listed one no longer occurs. Retried scenarios are printed, 
 file that the environment variable CI_RETRIED names.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Starts and stops both brokers, on free loopback ports and in temporary directories."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -9,8 +9,6 @@
 Prefer one parametrised scenario to several with the same setup.
 """
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Callable

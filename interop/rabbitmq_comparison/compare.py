@@ -1,7 +1,5 @@
 """Runs scenarios on both brokers and reports differences in what their clients observed."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import time

@@ -3,8 +3,6 @@
 They use RabbitMQ's definitions format. Each user's password equals the user name.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Any, Final

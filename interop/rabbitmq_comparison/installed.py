@@ -1,7 +1,5 @@
 """Finds the reference RabbitMQ: the conda-forge installation in .rabbitmq, or the system's."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final, final

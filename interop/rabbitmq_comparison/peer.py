@@ -5,8 +5,6 @@ connection close. The next call reopens a closed channel. The client never sleep
 the frame to wait for, and `NothingCameError` reports one that did not arrive.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

@@ -5,8 +5,6 @@ another, because a broker may interleave the two freely. Values that vary betwee
 normalised: generated names, the run's name prefix, the virtual host and timestamps.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks that externally started brokers are reachable and have the required definitions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from pika import spec

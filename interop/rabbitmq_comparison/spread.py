@@ -4,8 +4,6 @@ A queue is led by the node on which it is first declared, and nothing else place
 So before a scenario declares a new queue, a temporary client declares it on the intended leader.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The environment of a scenario: connections, unique names, and waiting without sleeps."""
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

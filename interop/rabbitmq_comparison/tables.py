@@ -5,8 +5,6 @@ type to send. pika also decodes every width to a plain `int`, so `render` prints
 type tag. A header that returns in a different width then shows up as a difference.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ observations and queue contents can be compared step by step. A walk that finds 
 shrunk until no step can be removed.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ Commands that start with `!` run only on RabbitMQ. The names of all commands are
 known.txt.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Wrapper scripts that stand in for RabbitMQ's command-line tools."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Final

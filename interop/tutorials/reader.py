@@ -1,7 +1,5 @@
 """Saves a page's programs and types its commands, in the order of the page."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

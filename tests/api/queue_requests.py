@@ -1,7 +1,5 @@
 """Publishes to a queue, and waits for its counts, through the HTTP API."""
 
-from __future__ import annotations
-
 from tests.support.polling import wait_until
 
 MESSAGE = {

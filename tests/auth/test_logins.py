@@ -1,7 +1,5 @@
 """Round-robin scheduling of pending password checks."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

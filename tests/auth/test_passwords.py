@@ -1,7 +1,5 @@
 """Password hashes: test vectors, all supported formats, and the equal cost of every failure."""
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """Permission patterns as RabbitMQ matches them."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.auth.permissions import (

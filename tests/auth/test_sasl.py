@@ -1,7 +1,5 @@
 """Parsing of valid and malformed PLAIN and AMQPLAIN responses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

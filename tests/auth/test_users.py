@@ -1,7 +1,5 @@
 """User permissions, loopback restrictions, and the cache of verified passwords."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.auth.passwords import rabbit_hash

@@ -1,7 +1,5 @@
 """Shared fixtures for the command-line tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

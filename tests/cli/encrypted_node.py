@@ -1,7 +1,5 @@
 """A node's configuration, key file and data directory, for the tests of the key commands."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from click.testing import CliRunner, Result

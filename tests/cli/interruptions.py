@@ -4,8 +4,6 @@ A step is a system call that changes a file or sends a request to the broker. A 
 imports the commands once, and forks for each run.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import json

@@ -1,7 +1,5 @@
 """`status`, `backup`, `ping` and `environment` against a running broker."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`amqbroker journal convert`, and `verify` and `dump` on its result."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The TCP reachability check."""
 
-from __future__ import annotations
-
 import socket
 
 from amqbroker.cli.health import is_reachable

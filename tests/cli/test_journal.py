@@ -1,7 +1,5 @@
 """`amqbroker journal` on intact and damaged data directories, as text and JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

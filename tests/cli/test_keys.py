@@ -1,7 +1,5 @@
 """`amqbroker keys`. test_interrupted_keys.py kills the commands and fills their disk."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Hints for unsupported commands of RabbitMQ's tools."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

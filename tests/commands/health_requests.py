@@ -1,7 +1,5 @@
 """Requests to the health checks of the HTTP API."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from contextlib import closing

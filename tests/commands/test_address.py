@@ -1,7 +1,5 @@
 """The control socket's address for data directories with short and long paths."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The control socket's protocol: requests, responses, limits and malformed input."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

@@ -1,7 +1,5 @@
 """A handler's signature is the schema of its command."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import pytest

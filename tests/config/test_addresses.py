@@ -1,7 +1,5 @@
 """Parsing of listener addresses, and detection of overlaps."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config import Listener, parse_listener

@@ -1,7 +1,5 @@
 """Comparing configurations, and applying changes without a restart."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config import Config, environment_variables, load

@@ -1,7 +1,5 @@
 """Loading and validation of the `cluster` section."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

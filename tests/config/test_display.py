@@ -1,7 +1,5 @@
 """Displaying a configuration with its secrets redacted."""
 
-from __future__ import annotations
-
 import json
 
 from amqbroker.config import Config, load

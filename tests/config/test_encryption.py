@@ -1,7 +1,5 @@
 """The `encryption` section. No error or listing may reveal a key."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config import ConfigError, config_warnings, load

@@ -1,7 +1,5 @@
 """Settings from environment variables, and warnings about unknown variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config import (

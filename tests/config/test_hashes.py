@@ -1,7 +1,5 @@
 """Validation of password hashes."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config.hashes import check_hash

@@ -1,7 +1,5 @@
 """Defaults, and the sample file that documents them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Parsing of integers, sizes and fractions."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config.sizes import parse_fraction, parse_integer, parse_size

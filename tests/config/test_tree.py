@@ -1,7 +1,5 @@
 """Merging of settings trees from several sources."""
 
-from __future__ import annotations
-
 from amqbroker.config.tree import Leaf, Sequence, Table, from_options, merge_trees
 
 

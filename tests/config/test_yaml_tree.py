@@ -1,7 +1,5 @@
 """Source locations of YAML values, and errors for invalid YAML."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.config.tree import Leaf, Problem, Sequence, Table

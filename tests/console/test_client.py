@@ -1,7 +1,5 @@
 """Commands against a broker that is missing, unresponsive or refuses the request."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """How a command reports its errors."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.console.exits import fail

@@ -1,7 +1,5 @@
 """Table, JSON, CSV and TSV output."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """A simple reference model of a virtual host, with plain lists and no route cache."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from amqbroker.exchanges.base import Table

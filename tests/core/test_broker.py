@@ -1,7 +1,5 @@
 """The queue lifecycle: creation, use, expiry, deletion and the related cleanup."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Queue
 

@@ -1,7 +1,5 @@
 """Server-generated names, and resource names in error messages."""
 
-from __future__ import annotations
-
 import re
 from random import Random
 

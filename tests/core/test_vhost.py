@@ -1,7 +1,5 @@
 """Compares a virtual host with a simple reference model, and tests routing edge cases."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

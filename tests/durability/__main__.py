@@ -1,7 +1,5 @@
 """Entry point of `python -m tests.durability`. Exits with 1 if a guarantee was violated."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

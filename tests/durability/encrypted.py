@@ -4,8 +4,6 @@ Every round rotates the key under load, shortly before the broker is killed. Eve
 converts the directory and retires the old keys, so the broker restarts with the new key only.
 """
 
-from __future__ import annotations
-
 import secrets
 import signal
 import subprocess

@@ -4,8 +4,6 @@ Each message has a number that encodes its publisher and its position in that pu
 The body is derived from the number, so corruption can be detected.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Each runs in its own thread until its connection is lost, and records what it se
 records are read only after the thread has finished.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The test loop: load, kill, restart, check. The restarted broker serves the next round."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The ledger detects each kind of violation and reports no false positives."""
 
-from __future__ import annotations
-
 import pytest
 
 from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, make_body, read_body

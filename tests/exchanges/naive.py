@@ -4,8 +4,6 @@ They share no logic with the code under test and implement the rules differently
 matched recursively, and headers bindings argument by argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 

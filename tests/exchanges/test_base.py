@@ -1,7 +1,5 @@
 """Identity, order and removal of bindings, and the comparison of their arguments."""
 
-from __future__ import annotations
-
 import datetime
 from decimal import Decimal
 

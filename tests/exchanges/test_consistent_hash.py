@@ -1,7 +1,5 @@
 """The consistent-hash exchange: weighted shares, and stable routing when bindings change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import UTC, datetime
 from decimal import Decimal

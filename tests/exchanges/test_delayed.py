@@ -1,7 +1,5 @@
 """The delayed-message exchange: delegated routing and the parsing of `x-delay`."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

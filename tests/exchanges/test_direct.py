@@ -1,7 +1,5 @@
 """The direct exchange: exact matching of routing keys."""
 
-from __future__ import annotations
-
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.exchanges.direct import DirectExchange
 

@@ -1,7 +1,5 @@
 """The fanout exchange: every destination receives every message."""
 
-from __future__ import annotations
-
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.exchanges.fanout import FanoutExchange
 

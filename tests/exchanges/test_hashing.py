@@ -1,7 +1,5 @@
 """Stability and distribution of the routing hash."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The headers exchange: matching, validation of bindings, and use of the index."""
 
-from __future__ import annotations
-
 import datetime
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """Compares each exchange type with its reference model after random changes to its bindings."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

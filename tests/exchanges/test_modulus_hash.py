@@ -1,7 +1,5 @@
 """The modulus-hash exchange: one destination per key, with even shares."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Lookup of exchange types by name, and the predeclared exchanges."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException

@@ -1,7 +1,5 @@
 """Formatting of field type names and Erlang terms, matching RabbitMQ's output."""
 
-from __future__ import annotations
-
 import datetime
 from decimal import Decimal
 

@@ -1,7 +1,5 @@
 """The topic exchange: words, wildcards, the trie."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

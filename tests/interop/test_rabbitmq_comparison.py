@@ -4,8 +4,6 @@ Two amqbroker instances stand in for the two brokers. They differ only where a t
 differently.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 

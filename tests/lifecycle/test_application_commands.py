@@ -1,7 +1,5 @@
 """Stopping and restarting a broker within its process, with stop_app and start_app."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Real clients pass jobs along while the broker is killed, and each job is done exactly once."""
 
-from __future__ import annotations
-
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

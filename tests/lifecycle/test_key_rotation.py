@@ -1,7 +1,5 @@
 """An encrypted broker process: its files, its backups, and the reloading of its keys."""
 
-from __future__ import annotations
-
 import json
 import signal
 from pathlib import Path

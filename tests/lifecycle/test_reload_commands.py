@@ -1,7 +1,5 @@
 """Reloading the configuration on SIGHUP and by command."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

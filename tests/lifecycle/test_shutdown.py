@@ -1,7 +1,5 @@
 """A shutdown waits for clients that are still active, but not for idle ones."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from types import SimpleNamespace

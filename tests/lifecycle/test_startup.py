@@ -1,7 +1,5 @@
 """Broker start-up and shutdown, with real sockets and signals."""
 
-from __future__ import annotations
-
 import platform
 import re
 import signal

@@ -3,8 +3,6 @@
 A broker does not run the links of a backup, nor any with `--pause-links`.
 """
 
-from __future__ import annotations
-
 import json
 from random import Random
 

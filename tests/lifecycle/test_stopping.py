@@ -1,7 +1,5 @@
 """On SIGTERM or Ctrl-C, the broker notifies clients, keeps confirmed messages and exits quickly."""
 
-from __future__ import annotations
-
 import signal
 import time
 from pathlib import Path

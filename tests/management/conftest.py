@@ -1,7 +1,5 @@
 """Fixtures for an in-memory broker whose configuration names no users or virtual hosts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.default_node import DefaultNode

@@ -1,7 +1,5 @@
 """Helpers that build and import definitions documents."""
 
-from __future__ import annotations
-
 from amqbroker.management.definitions.importer import DefinitionsImport
 from tests.support.node import MemoryNode
 

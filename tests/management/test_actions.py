@@ -1,7 +1,5 @@
 """Administrative actions on the queues, connections and messages of an in-memory node."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Connection
 

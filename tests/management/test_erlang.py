@@ -1,7 +1,5 @@
 """Formatting of JSON values as Erlang terms."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.erlang import json_term, pairs_term

@@ -1,7 +1,5 @@
 """A refused request's error reaches the client of the control socket."""
 
-from __future__ import annotations
-
 import json
 
 import anyio

@@ -1,7 +1,5 @@
 """Every administrative action publishes an event."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management import parameters, policies

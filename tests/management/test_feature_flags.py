@@ -1,7 +1,5 @@
 """RabbitMQ's feature flags."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.errors import ManagementError

@@ -1,7 +1,5 @@
 """Virtual host lookup and name validation."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError

@@ -1,7 +1,5 @@
 """Runtime parameters are stored unchanged and survive restarts."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Setting, listing and clearing policies."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management import policies

@@ -1,7 +1,5 @@
 """Validation of policy definitions, with RabbitMQ's error messages."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.policy_settings import definition_error, has_effect

@@ -1,7 +1,5 @@
 """The internal channel for administrative publishes and gets."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.actions import make_message

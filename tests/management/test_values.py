@@ -1,7 +1,5 @@
 """Conversion between AMQP field values and JSON."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The laws that every call must keep. Each check yields the violations that it finds."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Every command and request of every interface, with random arguments."""
 
-from __future__ import annotations
-
 import io
 import json
 from contextlib import redirect_stderr, redirect_stdout

@@ -1,7 +1,5 @@
 """Law 6: on a quiet broker, a plan equals its effect."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each step yields its violations as (law, text) pairs.
 """
 
-from __future__ import annotations
-
 import json
 from copy import deepcopy
 from pathlib import Path

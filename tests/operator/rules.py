@@ -1,7 +1,5 @@
 """What each command and each request may do. One that is missing here fails the tests."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

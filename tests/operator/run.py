@@ -1,7 +1,5 @@
 """One seeded run of the operator."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, contextmanager
 from random import Random

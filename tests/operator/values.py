@@ -1,7 +1,5 @@
 """Random values for the parameters of commands and requests, chosen by the parameter's name."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from amqbroker.transfer.packed_messages import pack_prefix

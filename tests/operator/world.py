@@ -1,7 +1,5 @@
 """A broker or cluster with two virtual hosts, and with messages in every state."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import time

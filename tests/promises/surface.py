@@ -5,8 +5,6 @@ Removing or changing a line can break users' scripts, files or code; adding one 
 longer holds is edited or removed there, in the commit that changes the product.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import re

@@ -1,7 +1,5 @@
 """Consumer selection: round-robin, priorities, blocked consumers and single active consumer."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The work lists of a turn have no duplicates, and are empty when the turn ends."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from amqbroker.queues.assembly import FEATURES

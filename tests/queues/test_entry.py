@@ -1,7 +1,5 @@
 """Queue entries and their delivery state."""
 
-from __future__ import annotations
-
 from amqbroker.message import VOLATILE
 from amqbroker.queues.entry import QueueEntry
 from tests.support.factories import make_entry, make_queue

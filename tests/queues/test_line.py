@@ -1,7 +1,5 @@
 """Lines (a queue's FIFO for one priority), and how they persist their messages."""
 
-from __future__ import annotations
-
 from amqbroker.management.listings.queues import QUEUES
 from amqbroker.message import PENDING
 from amqbroker.queues.states import ALL

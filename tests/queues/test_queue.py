@@ -1,7 +1,5 @@
 """The delivery loop of a queue: its budget, ordering and accounting."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import commands
 from pamqp.commands import Basic

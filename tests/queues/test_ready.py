@@ -1,7 +1,5 @@
 """The ready list, checked against a plain sorted list."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Queue types: a type defined outside the package works through the `QueueType` interface alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The list of unacknowledged deliveries, checked against a dict, and its memory use."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

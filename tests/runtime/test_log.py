@@ -1,7 +1,5 @@
 """Log records carry the fields that structured logging needs."""
 
-from __future__ import annotations
-
 from amqbroker.runtime import log
 from tests.support.factories import make_broker
 

@@ -1,7 +1,5 @@
 """Timers, checked against a sorted list as the reference model."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

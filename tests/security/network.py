@@ -3,8 +3,6 @@
 Must run in a network namespace in which 192.0.2.1 is a local address; see `test_on_the_machine.py`.
 """
 
-from __future__ import annotations
-
 import sys
 
 import pika

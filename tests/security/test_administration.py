@@ -1,7 +1,5 @@
 """Attacks through the control socket and definitions, log injection, and races against limits."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

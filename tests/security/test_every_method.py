@@ -1,7 +1,5 @@
 """Every client method is refused when any permission that it needs is missing."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

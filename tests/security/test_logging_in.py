@@ -1,7 +1,5 @@
 """Logins that must fail, and limits on the resources they consume."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

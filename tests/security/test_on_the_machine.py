@@ -1,7 +1,5 @@
 """Attacks over real sockets: non-loopback logins, connection floods and other local users."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """A segment block that was modified stops its queue, and nothing is lost or skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Isolation between virtual hosts, connections and users."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue
 

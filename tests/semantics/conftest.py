@@ -6,8 +6,6 @@ exchanges then get unique names and are deleted after each test, and tests that 
 clock or a restart are skipped.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import time

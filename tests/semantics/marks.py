@@ -4,8 +4,6 @@
 - `differs_on_reference` skips a test on the reference RabbitMQ release only.
 """
 
-from __future__ import annotations
-
 import pytest
 
 

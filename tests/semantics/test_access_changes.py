@@ -3,8 +3,6 @@
 These tests run in memory only, because such changes cannot be made over AMQP.
 """
 
-from __future__ import annotations
-
 import pytest
 from pamqp import commands
 from pamqp.commands import Basic, Connection, Exchange, Queue

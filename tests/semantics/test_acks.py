@@ -1,7 +1,5 @@
 """Acknowledging, requeueing and prefetch limits."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic
 

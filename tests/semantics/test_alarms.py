@@ -1,7 +1,5 @@
 """Slow and failed disks, and the effects of resource alarms."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.heartbeat import Heartbeat

@@ -1,7 +1,5 @@
 """Channel lifecycle, flow, errors and per-channel state."""
 
-from __future__ import annotations
-
 from pamqp import commands
 
 from tests.support import wire

@@ -1,7 +1,5 @@
 """Which reply codes close the channel and which close the connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

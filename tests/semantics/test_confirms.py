@@ -1,7 +1,5 @@
 """Publisher confirms and transactions."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Confirm, Tx
 

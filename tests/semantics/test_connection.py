@@ -1,7 +1,5 @@
 """Connections from the protocol header to connection.open."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 

@@ -1,7 +1,5 @@
 """Consumer creation, delivery, cancellation and round-robin dispatch."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Dead-lettering: reasons, routing, delivery guarantees, the x-death header and cycles."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

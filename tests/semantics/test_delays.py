@@ -1,7 +1,5 @@
 """Delayed messages."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Confirm, Exchange, Tx
 

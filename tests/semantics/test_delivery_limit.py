@@ -1,7 +1,5 @@
 """Delivery limits, and the delivery count that consumers see."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -3,8 +3,6 @@
 In RabbitMQ this exchange is a plugin, so an external broker may not have it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from pamqp.commands import Basic, Exchange

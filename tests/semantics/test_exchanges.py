@@ -1,7 +1,5 @@
 """Declaring, deleting, binding and unbinding exchanges."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import commands
 from pamqp.commands import Exchange, Queue

@@ -1,7 +1,5 @@
 """Time to live of messages."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Queue
 

@@ -1,7 +1,5 @@
 """Frames, contents and field tables."""
 
-from __future__ import annotations
-
 import datetime
 import decimal
 import struct

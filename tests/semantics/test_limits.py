@@ -3,8 +3,6 @@
 Tests that set policies run in memory only.
 """
 
-from __future__ import annotations
-
 import pytest
 from pamqp import frame
 from pamqp.commands import Basic, Tx

@@ -1,7 +1,5 @@
 """RabbitMQ's clustering features on a single node."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection
 

@@ -1,7 +1,5 @@
 """Users, virtual hosts and permissions."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue
 

@@ -1,7 +1,5 @@
 """The effects of policies on clients. These tests run in memory only."""
 
-from __future__ import annotations
-
 from amqbroker.management import policies
 from tests.support.peer import Channel
 

@@ -1,7 +1,5 @@
 """Queues with priorities."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic
 from pamqp.common import FieldTable

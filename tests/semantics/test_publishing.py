@@ -1,7 +1,5 @@
 """Publishing and returned messages."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

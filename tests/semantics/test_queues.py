@@ -1,7 +1,5 @@
 """Queue declaration, deletion, purging and lifetime."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Quorum queues with a single replica."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Queue
 from pamqp.common import FieldTable

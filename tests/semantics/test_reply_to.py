@@ -1,7 +1,5 @@
 """Direct reply-to."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic, Queue, Tx
 
 from tests.support import wire

@@ -1,7 +1,5 @@
 """Queues, messages and definitions after a restart."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Exchange
 

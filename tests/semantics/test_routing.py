@@ -1,7 +1,5 @@
 """Message routing."""
 
-from __future__ import annotations
-
 import struct
 from datetime import UTC, datetime
 

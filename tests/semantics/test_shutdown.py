@@ -1,7 +1,5 @@
 """Closing connections, heartbeats and blocked publishers."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import heartbeat
 from pamqp.commands import Channel as ChannelClass

@@ -4,8 +4,6 @@ Most scenarios expect the same of amqbroker and RabbitMQ. The others have a mark
 RabbitMQ differs.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

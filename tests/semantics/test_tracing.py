@@ -1,7 +1,5 @@
 """The firehose tracer, which is enabled outside AMQP."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from tests.support.peer import Channel

@@ -1,7 +1,5 @@
 """The text log format. test_logs.py tests it through the loggers."""
 
-from __future__ import annotations
-
 from amqbroker.server.log_text import format_line
 
 

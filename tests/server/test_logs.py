@@ -1,7 +1,5 @@
 """Every event is logged as exactly one line of text or JSON, whatever it contains."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """Brokers forked by the test fork server behave like those started from the command line."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

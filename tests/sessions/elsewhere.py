@@ -1,7 +1,5 @@
 """Seeded random clients, for comparing the behaviour of local and remote queues."""
 
-from __future__ import annotations
-
 from random import Random
 
 from pamqp import commands

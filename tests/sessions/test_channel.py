@@ -1,7 +1,5 @@
 """Channel teardown, and replies that wait for the journal."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue
 from pamqp.commands import Channel as ChannelMethods

@@ -1,7 +1,5 @@
 """Backpressure, error handling and cleanup on a single connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Out-of-order handshake methods, and access checks on connection.open."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Connection
 

@@ -1,7 +1,5 @@
 """Protocol errors identify the method that caused them."""
 
-from __future__ import annotations
-
 from amqbroker.errors import not_found
 from amqbroker.sessions.error_source import channel_of, set_failing_method
 from amqbroker.wire import methods as m

@@ -1,7 +1,5 @@
 """Every channel method is answered, refused or deliberately ignored."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import base, commands
 

@@ -1,7 +1,5 @@
 """Heartbeat timing: when heartbeats are sent, and when a silent peer is disconnected."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Connection
 from pamqp.heartbeat import Heartbeat

@@ -1,7 +1,5 @@
 """A random workload on the store, and a record of what must survive a crash."""
 
-from __future__ import annotations
-
 from amqbroker.message import IN_SEGMENT, Entry
 from amqbroker.store.recovery.inspect import stored_messages
 from tests.support.store.fake_disk import FakeDisk

@@ -1,7 +1,5 @@
 """Decodes journal records into tuples that tests can compare."""
 
-from __future__ import annotations
-
 from amqbroker.store.format.blocks import BlockReader
 from amqbroker.store.format.records import (
     JOURNAL_MAGIC,

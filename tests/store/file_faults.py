@@ -1,7 +1,5 @@
 """Ways to corrupt a file on a fake disk."""
 
-from __future__ import annotations
-
 import errno
 
 from amqbroker.errors import DiskError

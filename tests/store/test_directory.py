@@ -1,7 +1,5 @@
 """The file operations that startup and journal batches perform on the data directory."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError, DiskFullError

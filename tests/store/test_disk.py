@@ -1,7 +1,5 @@
 """The real disk and the fake disk used by other tests satisfy the same contract."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -5,8 +5,6 @@ recovers must survive the power failure, because a deduplicating queue or a mirr
 based on it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """While files are pinned for a backup, deletions are deferred, and afterwards run in order."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError, DiskFullError

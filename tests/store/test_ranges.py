@@ -1,7 +1,5 @@
 """Index ranges, checked against a plain set."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Reserve files let consumers free disk space even if another program takes all free space."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

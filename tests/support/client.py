@@ -3,8 +3,6 @@
 Callers encode frames in advance and send them in bulk, so that the broker is the bottleneck.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

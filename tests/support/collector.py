@@ -1,7 +1,5 @@
 """An OTLP/HTTP receiver for traces, which runs on the loopback interface in a thread."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,7 +1,5 @@
 """The reply texts of a failed `tx.commit`."""
 
-from __future__ import annotations
-
 from amqbroker.sessions.transactions.commit_checks import REVOKED_TEXT
 
 TIMED_OUT = f"PRECONDITION_FAILED - {REVOKED_TEXT}"

@@ -1,7 +1,5 @@
 """An in-memory node whose configuration names no users or virtual hosts."""
 
-from __future__ import annotations
-
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.auth.permissions import EVERYTHING
 from amqbroker.config import Config

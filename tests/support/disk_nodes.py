@@ -1,7 +1,5 @@
 """In-memory nodes that run the real storage code on a `FakeDisk`."""
 
-from __future__ import annotations
-
 from random import Random
 
 from amqbroker.queues.paging.memory import EAGER_SPILL_BYTES, FileRead

@@ -3,8 +3,6 @@
 They disconnect all clients, restart the broker, and verify that exactly the durable state survives.
 """
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.dead_letters.loader import any_paged_out

@@ -1,7 +1,5 @@
 """Factories for the parts of a broker, for tests that need no connection."""
 
-from __future__ import annotations
-
 from random import Random
 
 from amqbroker.auth.users import UserStore

@@ -1,7 +1,5 @@
 """Fixtures for all tests. A directory or module may override them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ exits with the test process. The brokers share only the imported modules and the
 the command itself run `python -m amqbroker` instead.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Drives the history of brokers that run in threads, without waiting for real minutes."""
 
-from __future__ import annotations
-
 from amqbroker.commands.registry import Rows
 from amqbroker.sessions.monitoring.sampling import SamplingPass
 from amqbroker.testing import Broker

@@ -1,7 +1,5 @@
 """The messages and methods that a test client receives."""
 
-from __future__ import annotations
-
 from pamqp import base, commands
 from pamqp.common import FieldTable
 

@@ -1,7 +1,5 @@
 """An in-memory node with a simulated clock and disk, and access to its internals."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pamqp import base

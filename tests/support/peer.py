@@ -5,8 +5,6 @@ and content frames are assembled into `Message` objects. A peer works over any `
 socket it waits with a timeout; an in-memory node responds synchronously, so no waiting is needed.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """A random workload with power failures, and a record of what must survive them."""
 
-from __future__ import annotations
-
 from random import Random
 
 from pamqp.commands import Basic, Queue

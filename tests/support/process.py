@@ -1,7 +1,5 @@
 """Runs a broker in a subprocess, for tests, interop suites and benchmarks."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

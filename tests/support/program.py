@@ -1,7 +1,5 @@
 """Runs a server in a subprocess, and collects its log line by line."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Takes a statistics sample on an in-memory node."""
 
-from __future__ import annotations
-
 from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
 from amqbroker.sessions.monitoring.sampling import SamplingPass
 

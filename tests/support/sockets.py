@@ -1,7 +1,5 @@
 """TCP connections to a broker."""
 
-from __future__ import annotations
-
 import socket
 
 from tests.support.peer import PROTOCOL_HEADER

@@ -1,7 +1,5 @@
 """Hypothesis strategies: field values, property sets, method frames, whole conversations."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from decimal import Decimal
 from importlib.metadata import version

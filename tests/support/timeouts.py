@@ -4,8 +4,6 @@ A test that examines one of these timeouts sets it itself. The `long` and `night
 and brokers in other processes, have the real values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

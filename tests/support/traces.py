@@ -1,7 +1,5 @@
 """In-memory nodes that trace messages, and the headers that make them do so."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from amqbroker.config.model import Tracing

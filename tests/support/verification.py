@@ -1,7 +1,5 @@
 """A node with every kind of file, and ways to corrupt them, for tests of verification."""
 
-from __future__ import annotations
-
 from random import Random
 
 import msgspec

@@ -1,7 +1,5 @@
 """Encoders for input that pamqp cannot produce: explicitly typed tables and malformed frames."""
 
-from __future__ import annotations
-
 import struct
 
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8

@@ -1,7 +1,5 @@
 """Regular expressions match as in RabbitMQ. Each case was checked with Erlang's `re:run`."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

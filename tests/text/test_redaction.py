@@ -1,7 +1,5 @@
 """Redaction of secrets in strings."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.text.redaction import text_without_secrets, without_secrets

@@ -1,7 +1,5 @@
 """Suggestions for misspelled words."""
 
-from __future__ import annotations
-
 from amqbroker.text.spelling import did_you_mean
 
 KNOWN = ("max-length", "max-length-bytes", "expires")

@@ -1,7 +1,5 @@
 """Opening, settling and expiry of leases."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Queue
 

@@ -1,7 +1,5 @@
 """Moving messages between queues neither loses nor modifies them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from pamqp.commands import Basic

@@ -1,7 +1,5 @@
 """Message filters by headers, routing key and dead-letter origin."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import AmqpError

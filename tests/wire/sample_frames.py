@@ -1,7 +1,5 @@
 """Encoded frames for the parser's tests."""
 
-from __future__ import annotations
-
 from pamqp import frame, header
 
 from amqbroker.wire import methods

@@ -1,7 +1,5 @@
 """Command objects store their fields without truncating integers."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

@@ -1,7 +1,5 @@
 """The framing constants agree with pamqp's."""
 
-from __future__ import annotations
-
 from pamqp import commands, constants, heartbeat
 
 from amqbroker.wire import frames

@@ -1,7 +1,5 @@
 """The connection handshake, including RabbitMQ-compatible replies and error texts."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

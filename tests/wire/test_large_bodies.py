@@ -1,7 +1,5 @@
 """Parsing of large body frames that arrive in many chunks."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

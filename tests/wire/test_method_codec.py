@@ -1,7 +1,5 @@
 """The method codec agrees with pamqp, and rejects malformed input that pamqp accepts."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Every method that RabbitMQ supports has a class with the correct name and ids."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import commands
 from pamqp.base import Frame

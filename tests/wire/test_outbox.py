@@ -1,7 +1,5 @@
 """The output buffer returns all data once and in order, without copying large pieces."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

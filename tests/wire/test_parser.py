@@ -1,7 +1,5 @@
 """The parser reports invalid frames with RabbitMQ's error codes and texts."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import body, commands, frame, header
 

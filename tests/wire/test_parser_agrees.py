@@ -1,7 +1,5 @@
 """The parser and pamqp decode the same commands from any valid stream, however it is split."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """In-place property access agrees with pamqp's decoder, and headers are fully validated."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Field tables: RabbitMQ's types, exact round trips, and rejection of malformed input."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from decimal import Decimal
 

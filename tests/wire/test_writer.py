@@ -1,7 +1,5 @@
 """The exact bytes of the hot-path frames. test_writer_agrees.py checks them against pamqp."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import Message

@@ -1,7 +1,5 @@
 """pamqp decodes the writer's frames to the original values, at any frame size."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 from pamqp import body, commands, frame, header

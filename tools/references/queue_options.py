@@ -1,7 +1,5 @@
 """The reference of queue arguments and policy keys."""
 
-from __future__ import annotations
-
 from amqbroker import queue_options
 from amqbroker import queue_options as table
 from amqbroker.queue_options import Option

@@ -7,8 +7,6 @@ Sources: `is_authorized` in RabbitMQ's `rabbit_mgmt_util`, and the management pl
 on permissions.
 """
 
-from __future__ import annotations
-
 import binascii
 import logging
 from base64 import b64decode

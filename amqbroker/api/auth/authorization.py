@@ -3,8 +3,6 @@
 A handler must make all its permission checks before it changes anything (auth/decisions.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

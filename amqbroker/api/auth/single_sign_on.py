@@ -4,8 +4,6 @@ The browser talks to the provider directly, so the broker never sees an authoriz
 here is secret, and the UI needs it before anybody has logged in.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from urllib.parse import urlsplit
 

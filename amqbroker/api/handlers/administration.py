@@ -4,8 +4,6 @@ Sources: RabbitMQ's `rabbit_mgmt_wm_vhost`, `_user`, `_permission`, `_policy`, `
 `_limit`, and the management plugin's API reference.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import Final

@@ -1,7 +1,5 @@
 """`GET /api/attention`: the problems ("findings") detected on all nodes, by severity."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from functools import partial

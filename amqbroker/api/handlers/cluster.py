@@ -1,7 +1,5 @@
 """Handlers for the cluster's name and the balance of its leaders."""
 
-from __future__ import annotations
-
 from amqbroker.api.api import Api
 from amqbroker.api.http import (
     Request,

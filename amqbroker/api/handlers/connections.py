@@ -5,8 +5,6 @@ Users without the monitoring or administrator tag see only their own connections
 Source: RabbitMQ's `rabbit_mgmt_wm_connections`, `_connection`, `_channels`, `_channel`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.api.api import Api

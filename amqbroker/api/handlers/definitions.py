@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_mgmt_wm_definitions`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import accumulate

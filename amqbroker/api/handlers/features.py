@@ -1,7 +1,5 @@
 """Handlers that tell clients which features the broker has, such as RabbitMQ's feature flags."""
 
-from __future__ import annotations
-
 from amqbroker.api.api import Api
 from amqbroker.api.http import (
     Request,

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_mgmt_wm_health_check_*`.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Handlers for the event log and the stored charts. Both also cover queues that were deleted."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.api.api import Api

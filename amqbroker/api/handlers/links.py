@@ -4,8 +4,6 @@ Source: RabbitMQ's `rabbit_shovel_mgmt_shovel` and `rabbit_federation_mgmt`. The
 and resume a shovel are LavinMQ's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from amqbroker.api.api import Api

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_mgmt_wm_exchange_publish`, `rabbit_mgmt_wm_queue_get`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import binascii
 import re

@@ -3,8 +3,6 @@
 Sources: RabbitMQ's `rabbit_mgmt_wm_nodes`, and the management plugin's API reference.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

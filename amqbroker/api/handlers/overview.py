@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_mgmt_wm_overview`.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

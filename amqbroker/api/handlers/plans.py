@@ -3,8 +3,6 @@
 A plan has a path of its own, because a broker that ignored a parameter would make the change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 from urllib.parse import parse_qsl, unquote

@@ -3,8 +3,6 @@
 Those under /api are RabbitMQ 4's, from its `rabbit_mgmt_wm_health_check_*`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -14,7 +12,7 @@ from amqbroker.api.handlers import health
 from amqbroker.api.http import Response
 from amqbroker.commands.handlers.health import STARTING
 
-Probe = Callable[[Api], Awaitable[Response]]
+type Probe = Callable[[Api], Awaitable[Response]]
 
 _is_ready: Final = partial(health.probe, name=health.READINESS_PROBE)
 

@@ -1,7 +1,5 @@
 """The table of queue arguments and policy keys, from which the web UI builds its forms."""
 
-from __future__ import annotations
-
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response
 from amqbroker.queue_options import EXCHANGES, OPTIONS, SECTIONS, Option

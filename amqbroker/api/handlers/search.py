@@ -1,7 +1,5 @@
 """Handlers that find, count, delete and deliver selected messages (docs/internals/SEARCH.md)."""
 
-from __future__ import annotations
-
 from amqbroker.api.api import Api
 from amqbroker.api.auth import access
 from amqbroker.api.handlers.messages import filter_of, login_of

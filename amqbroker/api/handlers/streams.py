@@ -1,7 +1,5 @@
 """Handlers for the offsets that a stream stores for consumer names."""
 
-from __future__ import annotations
-
 from amqbroker.api.api import Api
 from amqbroker.api.auth import access
 from amqbroker.api.http import Request, Response, no_content

@@ -1,14 +1,12 @@
 """Field selection by the `columns` query parameter, as in `columns=name,arguments.x-max-length`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 
 from amqbroker.api.http import Item, Request
 
 # A tree of selected field names. A name that maps to None selects that field's whole value.
-FieldTree = dict[str, "FieldTree | None"]
+type FieldTree = dict[str, FieldTree | None]
 
 CACHE_SIZE: Final = 100
 

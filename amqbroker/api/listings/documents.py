@@ -5,8 +5,6 @@ request therefore reads only the columns of the fields that it selects. Objects 
 (management/listings/listing.py), one field at a time, so that no interpreted code runs per object.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_mgmt_format`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.api.http import Item

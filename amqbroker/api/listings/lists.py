@@ -6,8 +6,6 @@ response are formatted.
 Source: RabbitMQ's `rabbit_mgmt_util` (`reply_list_or_paginate`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import compress, islice, takewhile
 from typing import Any, Final, NamedTuple, Protocol, Self, final
@@ -21,7 +19,7 @@ from amqbroker.api.pacing import SMALL_LIST_ITEMS_MAX, Pacer
 from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of, drained
 from amqbroker.text.patterns import Pattern, PatternError
 
-Completion = Callable[[list[Item]], Awaitable[list[Item]]]
+type Completion = Callable[[list[Item]], Awaitable[list[Item]]]
 
 ALL_PAGES: Final = "all"
 PAGE_SIZE: Final = 100

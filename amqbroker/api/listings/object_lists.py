@@ -4,8 +4,6 @@ A page is found in two steps: the first reads the few columns that filter, sort 
 object, and the second looks up the objects of the page. Both steps work across a cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any
@@ -18,7 +16,7 @@ from amqbroker.api.listings.lists import ListQuery, is_paged, joined
 from amqbroker.commands.registry import Rows
 from amqbroker.management.listings.listing import Where
 
-Identity = tuple[Any, ...]
+type Identity = tuple[Any, ...]
 
 
 async def find_items(api: Api, kind: Kind, where: Where, vhost: str = "") -> list[Item]:

@@ -3,8 +3,6 @@
 A key is a single string, because strings are compared much faster than tuples.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from struct import Struct

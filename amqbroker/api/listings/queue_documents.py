@@ -1,7 +1,5 @@
 """The fields of a queue in the HTTP API, derived from the columns of `list_queues`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from operator import sub
 from typing import Final

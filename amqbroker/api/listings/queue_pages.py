@@ -9,8 +9,6 @@ Most numeric columns are 0 for most queues, so only the values of the other queu
     names    a  b  c  d  e        values   b: 7, d: 2        ascending order   a  c  e  d  b
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
 from itertools import chain, repeat
@@ -31,11 +29,11 @@ from amqbroker.queues.statistics.name_index import THIS_NODE, Category
 from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of
 
 # A queue's virtual host and name.
-Key = tuple[str, str]
+type Key = tuple[str, str]
 # The sorted names of the queues in each category.
-Names = dict[Category, list[str]]
+type Names = dict[Category, list[str]]
 # A queue's sort value, virtual host and name, and whether the value is only that of its category.
-Position = tuple[Any, str, str, bool]
+type Position = tuple[Any, str, str, bool]
 
 # Each node ranks its own queues if a page ends within this many.
 RANKED_COUNT_MAX: Final = 5_000

@@ -6,8 +6,6 @@ message counters, `lengths_age` and `lengths_incr` for queue lengths.
 Source: RabbitMQ's `rabbit_mgmt_stats` and `rabbit_mgmt_util` (`range`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -7,13 +7,11 @@ filtered by virtual host.
 Source: RabbitMQ's `prometheus_rabbitmq_core_metrics_collector`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache, lru_cache, partial
 from itertools import islice
-from typing import Final, cast, final
+from typing import Final, cast, final, override
 
 from prometheus_client import generate_latest
 from prometheus_client.core import Metric
@@ -66,8 +64,8 @@ DETAILED_PREFIX: Final = "rabbitmq_detailed_"
 CLUSTER_METRIC_PREFIX: Final = "rabbitmq_cluster_"
 
 # One sample of a metric: its labels and its value. A sample whose value is None is omitted.
-Sample = tuple[dict[str, str], float | None]
-MetricSpecs = Sequence[MetricSpec]
+type Sample = tuple[dict[str, str], float | None]
+type MetricSpecs = Sequence[MetricSpec]
 
 
 @final
@@ -77,6 +75,7 @@ class _SingleMetricCollector(Collector):
     def __init__(self, metric: Metric) -> None:
         self._metric = metric
 
+    @override
     def collect(self) -> Iterator[Metric]:
         yield self._metric
 

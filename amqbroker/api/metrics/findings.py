@@ -3,8 +3,6 @@
 Healthy objects have no series, and the number of series for each kind of problem is limited.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final, final
 
@@ -25,7 +23,7 @@ NAMED_QUEUES_MAX: Final = 100
 # A queue is named for this long after it has lost messages.
 LOSS_NAMED_S: Final = 86_400
 
-Samples = list[tuple[dict[str, str], float | None]]
+type Samples = list[tuple[dict[str, str], float | None]]
 
 
 @final

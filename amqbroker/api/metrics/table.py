@@ -4,8 +4,6 @@ Names are RabbitMQ's, without the prefix and without the `_total` of counters. A
 a queue's column is declared with that column, in management/listings/queue_columns.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from operator import itemgetter
 from typing import Final, NamedTuple, final

@@ -1,7 +1,5 @@
 """Builds the OpenAPI document from the table in api/endpoints.py."""
 
-from __future__ import annotations
-
 import re
 from http import HTTPStatus
 from typing import Final

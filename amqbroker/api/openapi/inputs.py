@@ -1,7 +1,5 @@
 """The parameters and bodies of requests."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.api.handlers import health, messages, queues

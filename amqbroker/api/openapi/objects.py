@@ -1,7 +1,5 @@
 """The objects in responses. No field is required, because `columns` can omit any of them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.management.definitions.export import SECTIONS

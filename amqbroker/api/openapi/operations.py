@@ -1,7 +1,5 @@
 """Describes the input, output and permissions of a request."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from amqbroker.api.http import Item

@@ -1,7 +1,5 @@
 """The schemas of plans, and of the requests that return them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.api.openapi.objects import DEFINITIONS

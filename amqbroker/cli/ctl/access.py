@@ -4,8 +4,6 @@ Each command sends the control socket command of the same name, so the click par
 named after the control socket command's arguments.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, Final
@@ -19,7 +17,7 @@ from amqbroker.console.inputs import password_from, standard_input
 from amqbroker.console.output import print_info, print_rows, print_warnings
 
 # A click.option() or click.argument() decorator.
-Parameter = Callable[[Any], Any]
+type Parameter = Callable[[Any], Any]
 
 
 def _command(

@@ -1,7 +1,5 @@
 """`ctl` commands that export and import definitions in RabbitMQ's format."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 The command's request is intercepted on its way to the broker, so no command can ignore the option.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The `ctl` command that lists the problems which the web UI shows under "Needs attention"."""
 
-from __future__ import annotations
-
 from collections import Counter
 from textwrap import shorten
 from typing import Any, Final

@@ -4,10 +4,8 @@ Commands, arguments and columns are named as in rabbitmqctl, and command names c
 instead of underscores.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
-from typing import Final
+from typing import Final, override
 
 import click
 
@@ -37,10 +35,12 @@ class CtlGroup(BrokerCommand, SectionedGroup):
     It accepts hyphens in command names, and accepts --vhost before the command name.
     """
 
+    @override
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Look up a command, treating hyphens as underscores."""
         return super().get_command(ctx, cmd_name.replace("-", "_"))
 
+    @override
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:

@@ -1,7 +1,5 @@
 """`ctl` commands for health checks, maintenance and shutdown."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import time

@@ -1,7 +1,5 @@
 """`ctl` commands that say where messages went."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from typing import Any, Final

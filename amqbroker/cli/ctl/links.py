@@ -1,7 +1,5 @@
 """`ctl` commands for shovels and federation links."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import click

@@ -1,7 +1,5 @@
 """The `ctl list_*` commands with selectable columns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 
@@ -11,7 +9,7 @@ from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.console.client import complete_from_list, request, request_rows
 from amqbroker.console.output import print_rows
 
-Row = list[object]
+type Row = list[object]
 
 
 def complete_vhost(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:

@@ -3,8 +3,6 @@
 A table does not suit messages: the headers of a dead letter alone are hundreds of columns wide.
 """
 
-from __future__ import annotations
-
 import textwrap
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
@@ -33,7 +31,7 @@ X_DEATH_HEADER: Final = "x-death"
 # Prefixes of the headers that only repeat the oldest or the newest entry of x-death.
 DEATH_SUMMARY_PREFIXES: Final = ("x-first-death-", "x-last-death-")
 
-Fields = Iterator[tuple[str, object]]
+type Fields = Iterator[tuple[str, object]]
 
 
 def print_messages(

@@ -1,7 +1,5 @@
 """`ctl` commands that publish and inspect messages."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable
@@ -35,7 +33,7 @@ INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 # The longest digit string that is parsed as an integer. Every 64-bit integer is shorter.
 NUMBER_DIGITS_MAX: Final = 32
 
-Filter = dict[str, Any]
+type Filter = dict[str, Any]
 
 
 def pairs_option[Command: Callable[..., Any]](

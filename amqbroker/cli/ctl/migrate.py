@@ -1,7 +1,5 @@
 """The `ctl migrate` command. It imports migration/ only when it runs."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`ctl` commands that move messages between queues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NoReturn
 

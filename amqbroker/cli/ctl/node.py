@@ -1,7 +1,5 @@
 """`ctl` commands for temporary changes to a node: alarm thresholds, stop_app and start_app."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 
@@ -19,7 +17,7 @@ from amqbroker.console.client import (
 )
 from amqbroker.console.output import print_info
 
-Words = tuple[str, ...]
+type Words = tuple[str, ...]
 
 
 def memory_limit(words: Words) -> str:

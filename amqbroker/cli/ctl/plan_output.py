@@ -1,7 +1,5 @@
 """Prints a plan, and asks the user to agree to its losses."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from math import inf

@@ -1,7 +1,5 @@
 """`ctl` commands for queues, tracing and connections."""
 
-from __future__ import annotations
-
 import click
 
 from amqbroker.cli.ctl.access import parse_json_object

@@ -3,8 +3,6 @@
 Both convert one batch while the broker works on another.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import secrets

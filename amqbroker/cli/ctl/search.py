@@ -1,7 +1,5 @@
 """`ctl` commands that find, count, delete and deliver the messages that match a filter."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

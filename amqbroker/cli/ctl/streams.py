@@ -1,7 +1,5 @@
 """`ctl` commands for the offsets that streams store for consumer names."""
 
-from __future__ import annotations
-
 import click
 
 from amqbroker.cli.ctl.command import ctl_command

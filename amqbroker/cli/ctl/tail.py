@@ -1,7 +1,5 @@
 """`ctl tail`, which prints messages as they enter a queue or pass an exchange."""
 
-from __future__ import annotations
-
 import secrets
 import signal
 import sys
@@ -37,7 +35,7 @@ REMOTE_POLL_INTERVAL_S: Final = 0.25
 # These requests keep the tail open, and counting, while the output is blocked.
 RENEWAL_INTERVAL_S: Final = 3.0
 
-NodeRow = dict[str, Any]
+type NodeRow = dict[str, Any]
 
 
 @ctl_command()

@@ -1,7 +1,5 @@
 """`ctl` commands that deploy a topology from a file, and that remove exchanges and bindings."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The rule for --vhost in `ctl` and `rabbitmqctl`: a command obeys it, or refuses it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

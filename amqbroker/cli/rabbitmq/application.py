@@ -1,7 +1,5 @@
 """Commands for temporary changes to a node: alarm thresholds, stop_app and start_app."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 
@@ -9,7 +7,7 @@ from amqbroker.cli.ctl import node
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.console.client import EXIT_DATA, BrokerError, request
 
-Words = tuple[str, ...]
+type Words = tuple[str, ...]
 
 
 def _threshold_command(

@@ -1,7 +1,5 @@
 """Health checks, which exit with 0 on success and 69 on failure."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

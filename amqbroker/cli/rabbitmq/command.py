@@ -5,12 +5,10 @@ and parameters. The function receives a Call and the parameters as keyword argum
 string, Rows or a Document to print, or None.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable
-from typing import Any, Final, final
+from typing import Any, Final, final, override
 
 import click
 
@@ -35,11 +33,11 @@ from amqbroker.text.redaction import text_without_secrets
 MACHINE_FORMATS: Final = (JSON, CSV)
 DEFAULT_VHOST: Final = "/"
 
-Output = str | Rows | Document | None
-Run = Callable[..., Output]
+type Output = str | Rows | Document | None
+type Run = Callable[..., Output]
 # The progress line that a command prints first: a format string, or a function that returns one.
 # The string's fields are the command's parameters, `{node}` and `{vhost}`.
-Banner = str | Callable[..., str]
+type Banner = str | Callable[..., str]
 
 
 class ToolError(Exception):
@@ -89,6 +87,7 @@ class Command(click.Command):
         broker_options(self)
         self.context_settings = {"help_option_names": ["-?", "-h", "--help"]}
 
+    @override
     def invoke(self, ctx: click.Context) -> None:
         given = dict(ctx.params)
         call = Call(given, given_vhost(ctx, self._obeys_vhost))

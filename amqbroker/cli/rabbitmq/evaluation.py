@@ -4,8 +4,6 @@ Puppet's module checks passwords. The test suite of RabbitMQ's Java client sets 
 and changes the channel limit. These are matched as patterns; there is no Erlang interpreter.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Unlike RabbitMQ's, the lists cover the whole cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """List commands, with RabbitMQ's columns."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import click

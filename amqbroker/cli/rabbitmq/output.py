@@ -1,7 +1,5 @@
 """The output formats of RabbitMQ's tools: tab-separated columns, JSON, CSV and Erlang terms."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -7,8 +7,6 @@ Any other plugin is reported as not found. In the image that replaces RabbitMQ's
 RabbitMQ's own file, which the next start obeys.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -4,10 +4,8 @@ It dispatches to the commands of all RabbitMQ tools, falls back to `amqbroker ct
 to RabbitMQ's exit codes.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, override
 
 import click
 
@@ -68,6 +66,7 @@ COMMANDS_WITHOUT_VHOST_EXIT_CODE: Final = ("set_permissions", "set_topic_permiss
 class ToolGroup(SectionedGroup):
     """A group that accepts options in any position and reports errors as RabbitMQ's tools do."""
 
+    @override
     def make_context(
         self,
         info_name: str | None,
@@ -80,6 +79,7 @@ class ToolGroup(SectionedGroup):
         except click.UsageError as error:
             _exit_with_usage(error)
 
+    @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the command name in front of the options."""
         index = self._command_index(args)
@@ -105,11 +105,13 @@ class ToolGroup(SectionedGroup):
                     return not each.is_flag
         return False
 
+    @override
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Look up a RabbitMQ command, falling back to the `ctl` command of that name."""
         name = cmd_name.replace("-", "_")
         return super().get_command(ctx, name) or ctl.get_command(ctx, name)
 
+    @override
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -126,6 +128,7 @@ class ToolGroup(SectionedGroup):
             raise click.UsageError(f"Command '{name}' not found.{hint}")
         return super().resolve_command(ctx, args)
 
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         try:
             return super().invoke(ctx)

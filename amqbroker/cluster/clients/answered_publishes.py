@@ -4,8 +4,6 @@ If this node crashes, its peers nack the publishes that it has not acknowledged.
 stored must then be marked as redelivered, even beyond the horizon (queues/replication/horizon.py).
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import final
 

@@ -10,9 +10,7 @@ The leader accepts or refuses a batch as a whole. The batch size doubles after a
 halves after a refusal. If even one dead letter is refused, the leader reports when it has room.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.cluster.clients.commit_requests import CommitChecks
 from amqbroker.cluster.clients.forwarding import NO_PUBLISHER, Forwarding
@@ -41,6 +39,7 @@ class CapacityCheck(Committer):
         self.is_approval_used = False
         self.answered_at = 0.0
 
+    @override
     def on_verdict(self, verdict: int) -> None:
         """Record the leader's verdict on the batch.
 

@@ -15,8 +15,6 @@ A request without a client is for dead letters (capacity_checks.py). If the queu
 even one of them, the leader replies a second time, with UNDECIDED, as soon as it has.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.clients.forwarding import NO_PUBLISHER

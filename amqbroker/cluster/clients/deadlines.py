@@ -10,8 +10,6 @@ mirrors that have gone. Such a publish is nacked. The outcome of any other comma
 its connection is closed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, final
 

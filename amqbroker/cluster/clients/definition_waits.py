@@ -6,8 +6,6 @@ wait only for the changes that could invalidate them: a policy, which may have r
 replication, and the declaration of a local queue that has already received a publish.
 """
 
-from __future__ import annotations
-
 from mypy_extensions import i64
 
 from amqbroker.core.broker import Broker

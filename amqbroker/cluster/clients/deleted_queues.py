@@ -1,7 +1,5 @@
 """What a node remembers of deleted queues, to answer the publishes that were still in flight."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, final
 

@@ -6,8 +6,6 @@ remembers the last duplicate of each job until it has heard from all other membe
 job is reserved, the queue accepts a duplicate by itself (queues/deduplication/until_finished.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, final
 

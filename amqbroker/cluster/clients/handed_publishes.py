@@ -9,8 +9,6 @@ HANDED_PUBLISHES is a list of messages. Each has the ids of its queues, whether 
 and then its address, header and body.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final, final
 

@@ -7,8 +7,6 @@ message is no longer available. That connection may break too, so the list has a
 neither side relies on the connection's positions until the list has arrived.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, final
 

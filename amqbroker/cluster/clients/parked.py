@@ -11,11 +11,9 @@ alternate exchange now selects instead, or to a new queue of the same name. Clie
 bind that queue only after the deletion, so an orphan waits GRACE_S for each of the two steps.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
@@ -228,6 +226,7 @@ class ParkedPublishes(PublishGate):
         buffer = self._buffers.get(queue.leader)
         return 0 if buffer is None or buffer.parked_count == 0 else buffer.bytes
 
+    @override
     def is_full(self, queue: Queue) -> bool:
         return self._parked_bytes(queue) >= PARKED_BYTES_MAX
 
@@ -242,6 +241,7 @@ class ParkedPublishes(PublishGate):
         is_tiny = size + int(message.cost) <= TINY_BYTES_MAX
         return bytes_max + TINY_RESERVE_BYTES if is_tiny else bytes_max
 
+    @override
     def must_hold(self, client_id: int, message: Message, queues: list[Queue]) -> bool:
         size, cluster = self._bytes_by_client.get(client_id, 0), self._broker.cluster
         assert cluster is not None
@@ -282,12 +282,14 @@ class ParkedPublishes(PublishGate):
 
     # The spill.
 
+    @override
     def has_spilled(self, queue: Queue) -> bool:
         return queue in self._spill.cursors
 
     def spilled_nodes(self) -> set[str]:
         return {each.leader for each in self._spill.cursors if not each.deleted}
 
+    @override
     def unspooled(self) -> deque[Spoolable]:
         return self._spill.unspooled()
 
@@ -483,6 +485,7 @@ class _Rerouting(Job):
         self._broker = broker
         self._parked = parked
 
+    @override
     def step(self, budget: Budget) -> bool:
         if self._broker.context.is_cut_off:
             return self._parked.is_storing and self._parked.release(budget)

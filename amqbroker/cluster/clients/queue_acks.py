@@ -13,8 +13,6 @@ individually (outgoing.py). The cumulative acknowledgements continue, and cover 
 acknowledged here.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

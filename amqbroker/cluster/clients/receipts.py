@@ -5,8 +5,6 @@ node withholds receipts while its own budget is exhausted, which lasts until it 
 disk. Whether a client reads affects only the credit of its own session.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

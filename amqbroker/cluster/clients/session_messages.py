@@ -9,11 +9,9 @@ SESSION_CREDIT grants credit for the bytes that the client has consumed, and SES
 session. Direct replies need no session.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import Final, final
+from typing import Final, final, override
 
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
@@ -76,6 +74,7 @@ class RemoteSessions(SessionsApi):
 
     # Outgoing messages.
 
+    @override
     def report_input_delay(self, node: str, client_id: int, delay_ms: int) -> None:
         """Notify a client's proxy on `node` how long the client's next command has been waiting on
         this node.
@@ -84,6 +83,7 @@ class RemoteSessions(SessionsApi):
         """
         self._nodes.send(node, protocol.SESSION_DELAY, pack_integers(client_id, delay_ms))
 
+    @override
     def open_session(
         self,
         node: str,
@@ -101,29 +101,36 @@ class RemoteSessions(SessionsApi):
             session.describe_client(hello)
         self._nodes.send(node, protocol.SESSION, session.pack())
 
+    @override
     def settle_when_received(self, node: str, client_id: int, entry: QueueEntry) -> None:
         self.in_transit.add(node, client_id, entry)
 
+    @override
     def await_reserved_consumers(self, queue: Queue, action: Callable[[], None]) -> bool:
         return self.reservations.await_reserved_consumers(queue, action)
 
+    @override
     def requeue_interrupted(self, queue: Queue) -> None:
         self.in_transit.requeue_interrupted(queue)
 
+    @override
     def note_unheld_delivery(self, node: str, client_id: int) -> None:
         self.lost_deliveries.note_delivery(node, client_id)
 
+    @override
     def report_uncommitted(self, node: str, client_id: int, number: int, tags: list[int]) -> None:
         packer = Packer()
         packer.numbers([client_id, number, *tags])
         self._nodes.send(node, protocol.SESSION_UNCOMMITTED, packer.take())
 
+    @override
     def grant_prefetch(
         self, node: str, client_id: int, channel: i64, amount: i64, mode: i64, elsewhere: i64
     ) -> None:
         message = PrefetchGrant(client_id, Grant(channel, amount, mode, elsewhere))
         self._nodes.send(node, protocol.SESSION_PREFETCH, message.pack())
 
+    @override
     def name_worker(self, node: str, client_id: int, name: str) -> None:
         """Send the name of a Celery worker to its proxy."""
         packer = Packer()
@@ -131,6 +138,7 @@ class RemoteSessions(SessionsApi):
         packer.text(name)
         self._nodes.send(node, protocol.SESSION_WORKER, packer.take())
 
+    @override
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send frames to a client's proxy, or from a proxy to its client."""
         connection = self._nodes.connections.get(node)
@@ -139,10 +147,12 @@ class RemoteSessions(SessionsApi):
             write_i64_be(out, client_id)
             out.write(data)
 
+    @override
     def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
         self._nodes.send(node, protocol.SESSION_CREDIT, pack_integers(client_id, size))
 
+    @override
     def end(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
         steps, connection = self._ending_steps.get(node, 0), self._nodes.connections.get(node)
@@ -152,6 +162,7 @@ class RemoteSessions(SessionsApi):
         self._ending_steps[node] = steps + STEPS_PER_SESSION_END
         self._nodes.send(node, protocol.SESSION_END, pack_integers(client_id))
 
+    @override
     def dismiss(self, node: str, client_id: int) -> None:
         """Notify `node` that a client is closed for maintenance, and after which packet."""
         connection = self._nodes.connections.get(node)
@@ -160,6 +171,7 @@ class RemoteSessions(SessionsApi):
             connection.send(protocol.SESSION_DISMISSED, body)
             connection.dismissal_position = self._broker.journal.position
 
+    @override
     def revoke_entries(
         self, node: str, client_id: int, number: int, entries: list[QueueEntry]
     ) -> None:
@@ -227,6 +239,7 @@ class RemoteSessions(SessionsApi):
                 connection.writer.write(bytes(piece))
             self.receipts.count_sent(proxy.proxy_for, size)
 
+    @override
     def reply(self, node: str, key: str, message: Message) -> bool:
         nodes = self._nodes
         if node == nodes.own_id or node not in nodes.election.neighbours:

@@ -9,8 +9,6 @@ message's bits, whether it is persistent, and then its address, header and body.
 its chunk, and is left out of the record. It follows in parts, so that it is never copied at once.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable
@@ -38,7 +36,7 @@ TARGETS_BYTES: Final = 1000
 
 # The publisher, the flags, the queues that keep the message and those that it waits for, and the
 # `routed` and `passed` of its `Served`. Most records share them.
-Targets = tuple[
+type Targets = tuple[
     Publisher,
     int,
     tuple[Queue, ...],

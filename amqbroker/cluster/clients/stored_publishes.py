@@ -6,8 +6,6 @@ leaders, which lack them. And the publishes for a silent node remain if no other
 (handed_publishes.py). They are resent with the mark `redelivered`, because some may have arrived.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.clients.forwarding import Forwarding

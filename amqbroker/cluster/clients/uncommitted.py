@@ -4,8 +4,6 @@ A change is abandoned if it is uncommitted when this node loses the controller r
 an empty queue is also abandoned if the queue gets a new leader first (definitions/deletions.py).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, final
 

@@ -8,8 +8,6 @@ change to those alone counts as stored as soon as the changes before it are.
 Many changes are committed and applied in *installments*, one per turn.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Final, final

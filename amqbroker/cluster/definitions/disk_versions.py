@@ -6,8 +6,6 @@ recoveries. If a recovery has discarded changes that this node has, the node set
 before it accepts the cluster's definitions, which may delete queues.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.definitions.host import ClusterHost

@@ -1,7 +1,5 @@
 """The callbacks through which the cluster logic drives its broker (see broker_adapters.py)."""
 
-from __future__ import annotations
-
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.cluster.definitions.log import Change

@@ -9,8 +9,6 @@ since. An earlier node's placements may be older than another node's, so it offe
 has every change that the candidate has stored.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.definitions.log import (

@@ -17,10 +17,8 @@ and discards whatever is not in it. A change that a failed controller sent to on
 therefore applied by all members or by none.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -59,6 +57,7 @@ class Version:
         packer.number(self.epoch)
         packer.number(self.number)
 
+    @override
     def __str__(self) -> str:
         return f"{self.epoch}.{self.number}"
 

@@ -4,8 +4,6 @@ The controller decides on more queues only as the members apply its earlier deci
 change therefore never waits behind thousands of placements.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import Final, final

@@ -11,10 +11,8 @@ Claims and settlements also restore client state after a connection reset (clien
 In that case they are also sent for unreplicated queues, whose term is 0.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64
 
@@ -213,6 +211,7 @@ class Claims(ClaimsApi):
             for node, settlements in self._unacked_settlements.items()
         )
 
+    @override
     def record_settlement(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
     ) -> None:
@@ -239,6 +238,7 @@ class Claims(ClaimsApi):
             settlement.consumer_name = entry.consumer.link_name
         self._keep(queue, settlement, is_sent=entry.leader_tag() != 0)
 
+    @override
     def record_consumer_left(self, client_id: int, number: int, queue: Queue) -> None:
         """Report that a consumer has left, until the queue's leader acknowledges it."""
         self._keep(queue, ConsumerLeft(queue.id, client_id, number, queue.line.id), is_sent=False)

@@ -11,8 +11,6 @@ whole cluster stops, no node therefore leaves while another still needs it. A QU
 made a queue's leader: only the very next term inherits a state, so an unserved term would lose it.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final, final
 

@@ -8,8 +8,6 @@ A client runs no commands between its claims and the end of the handshake (`Clie
 Otherwise its channel.close would overtake an acknowledgement that is still held.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import final
 

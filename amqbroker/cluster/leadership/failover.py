@@ -14,8 +14,6 @@ A node has one of three roles in a replicated queue:
     neither   has only the definition
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.clients.forwarding import Forwarding

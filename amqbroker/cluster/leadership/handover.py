@@ -16,8 +16,6 @@ Clients do not have to republish anything, and notice only a pause. Of many queu
 hundreds are handed over at a time, and the others are served until their turn comes.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

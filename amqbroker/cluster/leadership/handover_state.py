@@ -12,8 +12,6 @@ Only the leader of the very next term uses it, because an intermediate leader ma
 queue.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -6,8 +6,6 @@ settlements that the previous leader may not have replicated. All unclaimed mess
 again.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -14,8 +14,6 @@ failures need no special handling. Only the rest of the plan is lost with the co
 is handed over before its replica moves.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.leadership.handover import Handovers

@@ -7,8 +7,6 @@ enough to bring the timestamp inside. Clocks that agree are never adjusted. Cloc
 converge to within the shortest round-trip time.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 # A node stops requesting the time once a round trip at most this long shows no clock offset.

@@ -7,8 +7,6 @@ The outcome of a write that gets no response is unknown. It may still take effec
 that did not show it. Only a newer version rules that out.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

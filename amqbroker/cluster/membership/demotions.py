@@ -12,8 +12,6 @@ full members are a majority. If failures leave only one, nothing is committed un
 member has been reinstated or removed, because a change would otherwise have no witness.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.membership.register import Register

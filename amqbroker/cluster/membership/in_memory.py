@@ -1,8 +1,7 @@
 """An in-memory coordinator for tests and single-process clusters."""
 
-from __future__ import annotations
-
 from threading import Lock
+from typing import override
 
 from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 
@@ -29,13 +28,16 @@ class InMemoryCoordinator(Coordinator):
         self._store = store
         self._is_open = False
 
+    @override
     async def open(self) -> None:
         self._is_open = True
 
+    @override
     async def read(self) -> VersionedValue | None:
         self._check_usable()
         return self._store.value
 
+    @override
     async def write(self, data: bytes, version: int) -> bool:
         self._check_usable()
         with self._store.lock:
@@ -45,6 +47,7 @@ class InMemoryCoordinator(Coordinator):
             self._store.value = VersionedValue(data, version)
             return True
 
+    @override
     async def close(self) -> None:
         self._is_open = False
 

@@ -13,8 +13,6 @@ The limit for a stall rises with the recent worst times of the others, and with 
 process, so that a shortage of CPU time is not blamed on whichever node it hits next.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, final
 

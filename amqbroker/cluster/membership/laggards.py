@@ -10,9 +10,7 @@ Every node hears every verdict, so a new controller continues where the last one
 controller probes a demoted member, and reinstates it when no verdict has come for a while.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.cluster.membership.demotions import FULL_MEMBERS_MIN
 from amqbroker.cluster.membership.lag import CATCHING_UP, DELAYED, SLOW, LagMeter
@@ -118,6 +116,7 @@ class Laggards(TimerTarget):
             self._check_at = now + CHECK_INTERVAL_S
             self._broker.timers.set(self._check_at, self, 0)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Keep turns coming while a probe is unanswered, because all clients may be waiting."""
         self.meter.own.raise_peak(now - self._check_at, now)

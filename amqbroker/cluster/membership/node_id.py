@@ -5,8 +5,6 @@ node keeps its id if either is damaged. A directory without the file becomes a n
 that is how a restored backup or a cloned disk is told apart from the original.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -13,8 +13,6 @@ witness. It is stored among the absent nodes.
 Any member may write its own entry in `bypasses` (replication/bypass.py).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Container, Sequence
 from typing import Final, final
@@ -38,9 +36,9 @@ RESTORE_EPOCH_SPREAD: Final = 1 << 14
 HISTORY_KEPT: Final = 16
 
 # The epoch and number of the newest definitions on a node's disk. The epoch is 0 if it has none.
-DiskVersion = tuple[int, int]
+type DiskVersion = tuple[int, int]
 # By a leader's id and incarnation, the mirror that may lack messages which the leader confirmed.
-Bypasses = dict[tuple[str, int], str]
+type Bypasses = dict[tuple[str, int], str]
 
 
 class RegisterError(ValueError):

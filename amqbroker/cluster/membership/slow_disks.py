@@ -15,8 +15,6 @@ A disk is FAST again after 10 s without a long write. A SLOW disk may have nothi
 is tested with probes.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -3,8 +3,6 @@
 Nodes exchange statuses directly, without the controller, to enforce alarms and limits cluster-wide.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

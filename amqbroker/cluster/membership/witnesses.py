@@ -12,8 +12,6 @@ at most one disk is faulty, the higher of the two versions includes all committe
 A node that keeps running needs no witness, because its definitions are in memory.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.membership.register import DiskVersion, Register

@@ -4,8 +4,6 @@ Nodes tell each other their zones when they connect. A node that names no zone s
 other node, and neither does one that has been down since this node started.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.membership.nodes import Nodes

@@ -8,8 +8,6 @@ can no longer be resent.
 APPEND is used for catch-up. New messages travel as APPEND_RUN (transport/changes.py).
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be

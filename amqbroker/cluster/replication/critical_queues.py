@@ -4,8 +4,6 @@ Readiness, the maintenance checks and `drain` all get their answers here. A stan
 replica, because a drain or a clean stop brings it into sync.
 """
 
-from __future__ import annotations
-
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.policies import configured_replicas, required_in_sync
 from amqbroker.cluster.replication.spread import movable_count

@@ -15,8 +15,6 @@ A replica that moves, or replaces a lost one, may take nearly all the free space
 may depend on it. It too waits rather than raise the alarm.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final, final
 

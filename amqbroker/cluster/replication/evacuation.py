@@ -4,8 +4,6 @@ A node *leaves* if it is in maintenance or absent. One such node causes no copy,
 returns soon. Nor does anything move if the staying nodes are too few, as when a cluster stops.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.membership.nodes import Nodes

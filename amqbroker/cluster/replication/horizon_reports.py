@@ -5,8 +5,6 @@ reports its horizons to each new leader. A leader that has restarted needs this 
 because its own disk may have lost writes.
 """
 
-from __future__ import annotations
-
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.queue_state import (

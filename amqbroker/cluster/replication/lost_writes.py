@@ -6,8 +6,6 @@ so each node tells its peers the last block that it has synced. They remember th
 the node of it when they reconnect. A journal that ended earlier at startup has lost synced blocks.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.membership.nodes import Nodes

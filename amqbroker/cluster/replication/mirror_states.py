@@ -9,8 +9,6 @@ mirror, so one that has been sent all messages never returns to these two states
 A bypass is no state, because it concerns a node and all queues at once (bypass.py).
 """
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Final
 

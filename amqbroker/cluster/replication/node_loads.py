@@ -7,8 +7,6 @@ Delay queues come in dozens and are mostly idle. They are counted and balanced s
 the node that has them would otherwise get none of the queues that do the work.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.core.broker import Broker

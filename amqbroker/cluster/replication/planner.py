@@ -22,8 +22,6 @@ A queue that has ever been replicated keeps a placement, even with a single repl
 term numbers must keep increasing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, final
 

@@ -5,8 +5,6 @@ replica of a queue stores the last number from each source, in memory and on dis
 leader can skip publishes that the queue has already received.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -5,8 +5,6 @@ the leader fails before that catch-up ends, the mirror takes over without the le
 numbers. It recognizes the resent publishes only if each of those messages came with its origin.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be

@@ -12,8 +12,6 @@ Its state from before the catch-up is therefore kept in a node-local record, tog
 of each gap. The record reaches the disk no later than the first message of the catch-up.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

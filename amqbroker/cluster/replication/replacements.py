@@ -8,8 +8,6 @@ original disks are assumed to be lost, and a queue waits briefly for the backups
 replicas, so that the newest one leads. For a single node, an operator must declare the loss.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.definitions.log import Definitions

@@ -9,8 +9,6 @@ A node sends its full list once on each connection, when it has the cluster's de
 every change. A replica that is not in the list is trusted.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

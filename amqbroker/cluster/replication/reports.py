@@ -4,8 +4,6 @@ One log line reports how many queues are affected, and another reports the recov
 is out of sync for only a few seconds, as after a node restart, is not reported.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.membership.nodes import Nodes

@@ -6,8 +6,6 @@ node holds at least two replicas more than the new one. The planner tries one sw
 repeats that until nothing improves. Replica counts of 15, 15, 15, 0 and 0 thus become 9 each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import final
 

@@ -23,8 +23,6 @@ has only the first rule. A bypassed mirror is no source (bypass.py), but it lead
 queue that would otherwise be deleted (planner.py).
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.membership.nodes import Nodes

@@ -5,8 +5,6 @@ if it had not noticed the loss yet. Meanwhile confirms keep waiting for the lost
 (`Nodes.lost_connections`), which acknowledges nothing more.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders

@@ -16,8 +16,6 @@ The settlements follow the runs, in the same packet. A message that is settled w
 is OMITTED, because the mirror would drop it before writing it.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import read_i32_be, read_i64_be, write_i64_be

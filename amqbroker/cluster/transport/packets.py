@@ -14,8 +14,6 @@ Replication waits for `stored` and forwarding waits for `done`. With a single le
 forward to each other would deadlock.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be

@@ -2,8 +2,6 @@
 client messages.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be

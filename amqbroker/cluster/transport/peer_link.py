@@ -8,8 +8,6 @@ The overhead of a packet costs both nodes more CPU time than a typical message d
 are not urgent are therefore deferred until the next packet or the next tick.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final, final
 

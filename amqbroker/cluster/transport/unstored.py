@@ -1,7 +1,5 @@
 """Counts the bytes that a peer has been sent, and has not yet stored."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import final
 

@@ -5,8 +5,6 @@ durable, and adds a `note` if the configuration file will override the change. T
 management/.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, wraps
@@ -38,9 +36,9 @@ from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import paced
 
 # A function from management/ that takes the broker and returns the journal position to wait for.
-Change = Callable[..., int]
+type Change = Callable[..., int]
 # A function that returns a note for the operator about the named object, or "".
-Note = Callable[[Broker, str], str]
+type Note = Callable[[Broker, str], str]
 
 
 def _no_note(_broker: Broker, _name: str) -> str:

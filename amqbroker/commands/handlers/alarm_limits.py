@@ -4,8 +4,6 @@
 next restart or reload. `set_alarm` raises an alarm regardless of its limit, for testing clients.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import final
 

@@ -1,7 +1,5 @@
 """Control commands for cluster status, membership, leadership and disaster recovery."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Collection
 from typing import Final, final

@@ -4,8 +4,6 @@ Both commands work in short time slices, so that clients are still served. If a 
 import, the changes made so far remain and the import can be repeated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Final, final
 
@@ -34,7 +32,7 @@ from amqbroker.server.loop.time_slices import TimeSlices, collect
 HEADER_SECTION: Final = ""
 
 # Returns the numbers of messages that an import would destroy, given its planned virtual hosts.
-Forecast = Callable[[Step, Iterable[VirtualHost]], Awaitable[Result]]
+type Forecast = Callable[[Step, Iterable[VirtualHost]], Awaitable[Result]]
 
 
 @final

@@ -1,7 +1,5 @@
 """Troubleshooting commands: queues needing attention, blocked groups, unacknowledged messages."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Final, final

@@ -6,8 +6,6 @@ stopping the only node that has a queue's messages. A node that starts without r
 replacement for a machine, so it waits until all queues have their replicas, on whichever nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, final
 

@@ -3,8 +3,6 @@
 `list_events` and `list_history` merge what the `list_stored_*` commands return from each node.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import fields

@@ -5,8 +5,6 @@ which `settle_messages` uses to acknowledge, reject or requeue it. Messages that
 time are requeued.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator, Sequence
 from typing import Final, final

@@ -3,8 +3,6 @@
 Each node reports what it has counted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """Commands that list, restart, pause and resume shovels and federation links."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import final
 

@@ -1,7 +1,5 @@
 """Commands that list objects with selectable columns, such as `list_queues` and `list_users`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

@@ -5,8 +5,6 @@
 they do survive when a node reopens its data directory after a disk error.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Any, Final, final

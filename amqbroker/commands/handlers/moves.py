@@ -1,7 +1,5 @@
 """Commands that move, delete or deliver selected messages (see transfer/moves.py)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -3,8 +3,6 @@
 These commands run on the node's thread and read its state directly, but contain no broker logic.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Finds the nodes that store plaintext although they probably should not."""
 
-from __future__ import annotations
-
 from amqbroker.commands.registry import Commands
 from amqbroker.config.encryption import is_unexpectedly_plain
 from amqbroker.core.broker import Broker

@@ -1,7 +1,5 @@
 """The command `list_queue_values`, by which the HTTP API sorts queues without listing them all."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final

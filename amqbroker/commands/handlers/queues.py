@@ -4,8 +4,6 @@ They are named after their `rabbitmqctl` counterparts, where those exist. A comm
 its change is durable. The logic is in management/.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -69,7 +67,7 @@ STREAM_PEEK_BYTES_MAX: Final = 64 * 1024 * 1024
 _READY_MESSAGES: Final = parse_selection({"state": [READY]})
 
 # A message, whether it is marked as redelivered, its delivery count, and its body's full size.
-ShownMessage = tuple[Message, bool, int, int]
+type ShownMessage = tuple[Message, bool, int, int]
 
 
 @final

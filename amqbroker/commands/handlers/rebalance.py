@@ -1,7 +1,5 @@
 """Commands that start, watch and cancel a rebalance (cluster/leadership/rebalance.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import final
 

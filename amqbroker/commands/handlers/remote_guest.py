@@ -1,7 +1,5 @@
 """Detects whether other hosts can log in with the well-known name and password `guest`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import anyio.to_thread

@@ -4,8 +4,6 @@ Each starts with a command that checks the request and is the event. The message
 batches, packed (transfer/packed_messages.py) and in base64.
 """
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping

@@ -5,8 +5,6 @@ on the leader of each queue in turn. No node keeps any state between two calls: 
 cursor from which the next request continues, so a client cancels a search by not continuing it.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, Mapping

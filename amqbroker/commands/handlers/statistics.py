@@ -1,7 +1,5 @@
 """Samples the broker's statistics periodically, for `list_nodes` and `queue_samples`."""
 
-from __future__ import annotations
-
 import os
 import resource
 import time

@@ -1,7 +1,5 @@
 """Control commands for the offsets that streams store for consumer names."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import final
 

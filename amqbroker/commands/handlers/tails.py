@@ -1,7 +1,5 @@
 """The commands behind `ctl tail` (see transfer/tails.py). Every node runs them."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Mapping
 from typing import Final, final

@@ -3,8 +3,6 @@
 If `user` is given, that user's permissions apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Annotated, cast, final
 

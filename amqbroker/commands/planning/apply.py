@@ -1,7 +1,5 @@
 """The command `apply_definitions`, which makes the broker match a file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Any, Final, final

@@ -1,7 +1,5 @@
 """Asks the leaders what a change would cost, and adds the losses and the cut routes to its plan."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterable

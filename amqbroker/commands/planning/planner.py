@@ -1,7 +1,5 @@
 """Makes plans, and counts the clients that they affect on all nodes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Runs the handlers of the commands that change definitions on a draft."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The command `list_losses`, with which a queue's leader says what a change would cost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, final
 

@@ -14,8 +14,6 @@ One pass through both waits is called a round. A round covers all messages that 
 before it began, and preserves their order.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

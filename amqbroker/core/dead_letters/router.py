@@ -35,9 +35,7 @@ Source: RabbitMQ's `rabbit_dead_letter`, `rabbit_fifo_dlx_worker`, and `dead_let
 `rabbit_amqqueue_process`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -584,6 +582,7 @@ class DeadLettering(TimerTarget):
         self._broker.context.dead_letters.batches = []
         self._broker.context.dead_letters.postponed.clear()
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""
         if kind == CHECKPOINT_TIMER:
@@ -1179,10 +1178,12 @@ class DeadLetterPhase(Phase):
     def __init__(self, router: DeadLettering) -> None:
         self._router = router
 
+    @override
     def run(self, budget: Budget) -> None:
         if self._router.has_work():
             self._router.route_discarded(budget)
 
+    @override
     def has_work(self) -> bool:
         return self._router.has_work()
 

@@ -1,7 +1,5 @@
 """Finds the target queues of dead letters, and of messages that leave a delay queue."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core.topology.delay_queues import delay_queue_for

@@ -9,9 +9,7 @@ The dead letters whose route may now work are routed again, in queue order and a
 Those that still reach no queue come back here.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -178,6 +176,7 @@ class KeptLetters(WaitingMessages):
         for entry in self.entries.first_n(count_max):
             checkpoint.add(DIED, entry, self._routes[entry.route_number()].reason)
 
+    @override
     def release_entries(self) -> None:
         self.remove_all_entries()
 
@@ -281,5 +280,6 @@ class UnroutableLetters(TimerTarget):
         if kept.paused_until > context.now:
             context.timers.set(kept.paused_until, self, 0)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Do nothing: the turn that follows the timer finds the work."""

@@ -4,8 +4,6 @@ and at a bounded rate.
 The counts of dropped dead letters are logged by queues/statistics/drops.py.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.names import queue_resource

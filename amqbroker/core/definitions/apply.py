@@ -4,8 +4,6 @@ Changes arrive as keys and values (encoding.py). Applying a change is idempotent
 arrive twice. Deleting an object also deletes its dependents, such as the bindings of a queue.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.auth.users import User

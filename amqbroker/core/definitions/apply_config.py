@@ -16,8 +16,6 @@ A cluster does this only when it is created. Later, management/access/file_edits
 Source: RabbitMQ's `rabbit_mnesia:insert_default_data` and its import of definitions at boot.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Final
 

@@ -4,8 +4,6 @@ The name appears in the handshake, the HTTP API and the metrics. Federation reli
 loops and to name its upstream queues, so federated clusters need distinct names.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Final
 

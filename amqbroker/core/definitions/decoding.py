@@ -1,7 +1,5 @@
 """Decodes stored definitions (encoding.py) into virtual hosts, queues, policies and users."""
 
-from __future__ import annotations
-
 from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.publish_limits import NO_LIMIT, PublishLimit
 from amqbroker.auth.users import User

@@ -20,8 +20,6 @@ id.
 The store treats keys and values as opaque, and recovery returns them unchanged.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, cast, final
 
 from librt.strings import BytesWriter

@@ -1,7 +1,5 @@
 """A runtime parameter of a virtual host, and its encoding in the journal."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, final
 

@@ -7,11 +7,9 @@ queues thus costs half a million pattern searches instead of twelve million.
 Source: RabbitMQ's `rabbit_policy:update_matched_objects`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -132,6 +130,7 @@ class PolicyChange(Job):
         if len(changes) == 1:
             self.run(self._broker.budget.share())
 
+    @override
     def step(self, budget: Budget) -> bool:
         if self._queues is None:
             self._queues = list(self._vhost.queues.values())

@@ -1,7 +1,5 @@
 """Changes the settings of a live queue (queues/rules/settings.py), for example to pause it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from mypy_extensions import i64

@@ -1,7 +1,5 @@
 """Adds and removes internal users on a running broker, and closes the affected connections."""
 
-from __future__ import annotations
-
 from amqbroker.auth.users import INTERNAL, User
 from amqbroker.core.broker import Broker
 

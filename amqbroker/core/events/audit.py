@@ -3,8 +3,6 @@
 The I/O layer adds the time and the node, and stores the events (history/event_log.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.queues.frameworks import GENERATED_NAME

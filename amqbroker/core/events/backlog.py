@@ -5,10 +5,8 @@ routed at once, so later bindings do not affect it. Those that exceed a turn's b
 backlog, and are enqueued in order in later turns.
 """
 
-from __future__ import annotations
-
 from collections import deque
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -138,6 +136,7 @@ class Notifications(Job):
             self._shared_routes[exchange, key] = SharedRoute(vhost, result)
         return result.queues, BYTES_PER_QUEUE * len(result.queues)
 
+    @override
     def step(self, budget: Budget) -> bool:
         while self._backlog and not budget.is_spent():
             self._enqueue_oldest()

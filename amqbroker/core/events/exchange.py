@@ -10,8 +10,6 @@ sessions/monitoring/events.py.
 Source: the rabbitmq_event_exchange plugin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast, final
 

@@ -5,8 +5,6 @@ the current release reads it when it first opens that data directory. Times are
 relative to the record's wall-clock time, so the interval without service counts as waiting.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Final, final
 

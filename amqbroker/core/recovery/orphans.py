@@ -6,8 +6,6 @@ because the queues that the snapshot creates adopt them. It falls back to `lost+
 becomes the controller first. A node-local record preserves the orphans across restarts.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker

@@ -4,8 +4,6 @@ Older versions did not store virtual host definitions. A virtual host without a 
 therefore created when a queue or exchange refers to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Loads the entries that were recovered from the journal into their queue."""
 
-from __future__ import annotations
-
 from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
 from amqbroker.core.serving import load_serving
 from amqbroker.message import Entry

@@ -1,7 +1,5 @@
 """Makes the state that a single broker has recovered from a damaged journal consistent."""
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.queues.queue import Queue

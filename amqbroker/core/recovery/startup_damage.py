@@ -1,7 +1,5 @@
 """Counts the damage that recovery has found, and starts the replacement of damaged files."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker

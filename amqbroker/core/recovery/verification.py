@@ -11,9 +11,7 @@ A scan checks only bytes that a finished batch has written. A file may be delete
 it is being read, so a problem counts only if the file is still in use afterwards.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -107,6 +105,7 @@ class JournalScan(Scan):
         self._checks: list[FileCheck] = []
         self._snapshot_sequence: i64 = 0
 
+    @override
     def begin_pass(self) -> None:
         journal = self.broker.journal
         journal.resume_repair()
@@ -130,12 +129,15 @@ class JournalScan(Scan):
             checks.append(TextCheck(self._id_file_name, self.broker.context.damage.node_id))
         self._checks = checks
 
+    @override
     def has_files(self) -> bool:
         return bool(self._checks)
 
+    @override
     def take_file(self) -> FileCheck | None:
         return self._checks.pop()
 
+    @override
     def is_in_use(self, check: FileCheck) -> bool:
         journal = self.broker.journal
         if isinstance(check, TextCheck):
@@ -152,6 +154,7 @@ class JournalScan(Scan):
         # A disk that is nearly full may have refused a new mark.
         return not self.broker.alarms.is_disk_low_or_full()
 
+    @override
     def report(self, check: FileCheck, problem: str) -> None:
         context = self.broker.context
         report_damaged_file(context, check.name, f"offset {check.offset}: {problem}")
@@ -171,12 +174,15 @@ class SegmentScan(Scan):
         self._segments: list[Segment] = []
         self._segment: Segment | None = None
 
+    @override
     def begin_pass(self) -> None:
         self._segments = list(self.broker.journal.segments.in_use.values())
 
+    @override
     def has_files(self) -> bool:
         return bool(self._segments)
 
+    @override
     def take_file(self) -> FileCheck | None:
         # The newest segments come first, because consumers will read the oldest ones soon anyway.
         segment = self._segment = self._segments.pop()
@@ -186,6 +192,7 @@ class SegmentScan(Scan):
         name = segment.name
         return BlockFileCheck(name, SEGMENT_MAGIC, segment.queue_id, size, False, segment.crc)
 
+    @override
     def is_in_use(self, check: FileCheck) -> bool:
         segment = self._segment
         assert segment is not None
@@ -193,6 +200,7 @@ class SegmentScan(Scan):
         is_stored = self.broker.journal.segments.in_use.get(segment.name) is segment
         return is_stored and not segment.is_damaged and check.size <= segment.size
 
+    @override
     def report(self, check: FileCheck, problem: str) -> None:
         segment = self._segment
         assert segment is not None
@@ -249,6 +257,7 @@ class Verifier(Job):
         """Start no more reads or repairs, because the node is shutting down."""
         self._is_stopped = True
 
+    @override
     def step(self, budget: Budget) -> bool:
         self._continue()
         return False

@@ -9,8 +9,6 @@ Source: RabbitMQ's `vm_memory_monitor`, `rabbit_disk_monitor` and `rabbit_alarm`
 are those of `rabbit_reader` (`blocked_by_message`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, final
 
@@ -37,7 +35,7 @@ NO_WATERMARK: Final = -1
 
 # A problem with something that a node depends on: the kind of finding, a short and stable name of
 # its subject, and an explanation.
-Condition = tuple[str, str, str]
+type Condition = tuple[str, str, str]
 
 
 @final

@@ -9,10 +9,8 @@ A file's first search only schedules long queues for paging, which may take many
 one waits for that, and rewrites the entries that paging has left behind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.core.resources.sparse_segments import SparseSegments
 from amqbroker.message import WRITTEN, Entry
@@ -126,6 +124,7 @@ class EntrySearch(Job):
         self._stream_writes = 0
         self._steps: Iterator[int] = self._visit_all()
 
+    @override
     def step(self, budget: Budget) -> bool:
         self.turn_count += 1
         self._stream_writes = 0

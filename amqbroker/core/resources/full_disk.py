@@ -6,9 +6,7 @@ sufficient. It is also retried occasionally when free space seems insufficient, 
 measurement can be misleading under disk quotas.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
@@ -34,6 +32,7 @@ class WriteRetryTimer(TimerTarget):
         self._broker = broker
         self._retry_count = 0
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         broker = self._broker
         journal = broker.journal

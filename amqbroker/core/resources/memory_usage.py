@@ -6,8 +6,6 @@ with benchmarks/memory_accounting.py on CPython 3.11 with compiled modules, and 
 of asyncio and uvloop.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

@@ -11,10 +11,8 @@ message stays on disk until a consumer needs it. A rejected message that must be
 paged in first (queues/dead_letters/loader.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -389,6 +387,7 @@ class LazyHeldIndexes(HeldIndexes):
         self._holders = holders
         self._by_line: dict[int, list[int]] | None = None
 
+    @override
     def of_line(self, line_id: i64) -> list[int]:
         by_line = self._by_line
         if by_line is None:

@@ -10,9 +10,7 @@ Each replica compacts its own segments, one at a time:
 Any obstacle abandons the attempt. Damage is left to the readers that can report and repair it.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -93,6 +91,7 @@ class SparseSegments(Job):
         elif self._broker.memory.outbox.in_use and not self._is_sweeping:
             self.schedule_at(self._broker.now + SWEEP_INTERVAL_S)
 
+    @override
     def step(self, budget: Budget) -> bool:
         broker = self._broker
         if not self._is_sweeping:
@@ -187,9 +186,11 @@ class SegmentRewrite(ReadHandler):
         request.reader = self
         self._line.memory.reads.append(request)
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         return False
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:
@@ -255,5 +256,6 @@ class DelayedDeletion(TimerTarget):
         self._outbox = outbox
         self._segment = segment
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._outbox.unpin(self._segment)

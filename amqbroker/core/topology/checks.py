@@ -5,8 +5,6 @@ Source: RabbitMQ's `rabbit_channel` (`queue.declare`), `rabbit_amqqueue:declare`
 `rabbit_queue_type_util`.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.auth.permissions import EXCHANGE, QUEUE, READ, WRITE

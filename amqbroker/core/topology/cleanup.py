@@ -8,11 +8,9 @@ A queue and its components refer to each other. These cycles are broken once not
 queue any more, so that reference counting frees it (see server/loop/garbage.py).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -66,6 +64,7 @@ class DroppedMessages(WaitingMessages):
                 entry.line.traced.settled(entry, self._reason)
             entry.line.release(entry)
 
+    @override
     def release_entries(self) -> None:
         self.remove_all_entries()
 
@@ -81,6 +80,7 @@ class ReleaseJob(Job):
         broker.context.holders.add(messages)
         broker.cleanup.dropped[messages] = None
 
+    @override
     def step(self, budget: Budget) -> bool:
         broker, messages = self._broker, self._messages
         messages.release_some(budget.take(messages.entries.count))
@@ -111,6 +111,7 @@ class CloseJob(Job):
         self._commit_deadline = broker.now + commit_wait_s
         broker.cleanup.close_job_count += 1
 
+    @override
     def step(self, budget: Budget) -> bool:
         broker = self._broker
         while self._connection_ids:
@@ -149,6 +150,7 @@ class DeletedQueues(Job):
         self._unexamined.append(queue)
         self.schedule()
 
+    @override
     def step(self, budget: Budget) -> bool:
         if not self.has_deadline():
             self._unexamined.extend(self._in_use)

@@ -6,8 +6,6 @@ known to all nodes and replicated like quorum queues. Their TTLs are coarser, so
 through several of them in turn.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """The unfinished deletions of a virtual host, which its definition stores (see deletions.py)."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Table

@@ -4,9 +4,7 @@ The conditions of a queue's deletion are checked once, before its job starts. Th
 because new consumers wait for the job, and a queue that must be empty refuses messages.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.core.events.audit import BROKER, DELETE_QUEUE
 from amqbroker.core.names import exchange_resource, queue_resource
@@ -46,6 +44,7 @@ class Deletion(Job):
         """Run the job in the background."""
         self.schedule()
 
+    @override
     def step(self, budget: Budget) -> bool:
         if may_delete(self.broker) and self.exists():
             self.delete_some(budget)
@@ -85,10 +84,12 @@ class DestinationDeletion(Deletion):
         # Why the broker itself deletes the queue, for the event log. Empty if it was asked to.
         self._reason = reason
 
+    @override
     def begin(self) -> None:
         self.broker.cleanup.running_deletions[id(self.target)] = self
         super().begin()
 
+    @override
     def step(self, budget: Budget) -> bool:
         if not super().step(budget):
             self.broker.cleanup.running_deletions.pop(id(self.target), None)
@@ -100,9 +101,11 @@ class DestinationDeletion(Deletion):
             intended[self._destination] = None
             self.vhost.store_definition()
 
+    @override
     def exists(self) -> bool:
         return find_target(self.vhost, self._destination) is self.target
 
+    @override
     def delete_some(self, budget: Budget) -> None:
         broker, vhost, target = self.broker, self.vhost, self.target
         self.record_intent()
@@ -130,6 +133,7 @@ class DestinationDeletion(Deletion):
             self.broker.delete_queue(self.vhost, queue)
         return True
 
+    @override
     def describe(self) -> str:
         if isinstance(self.target, Queue):
             return queue_resource(self.target.name, self.vhost.name)

@@ -8,10 +8,8 @@ An older release keeps an intent but ignores it, so clients could put the object
 intent is therefore recorded while a cluster may have such a node.
 """
 
-from __future__ import annotations
-
 from itertools import islice
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
@@ -43,9 +41,11 @@ EXCHANGE_DELETION_COST: Final = 4
 class VhostDeletion(Deletion):
     """A job that deletes a virtual host with its connections, contents and permissions."""
 
+    @override
     def exists(self) -> bool:
         return self.broker.vhosts.get(self.vhost.name) is self.vhost
 
+    @override
     def delete_some(self, budget: Budget) -> None:
         intents = self.vhost.deletion_intents
         if not intents.includes_vhost:
@@ -54,6 +54,7 @@ class VhostDeletion(Deletion):
         if self._close_connections(budget) and self._delete_topology(budget):
             self._delete_definitions()
 
+    @override
     def describe(self) -> str:
         return f"vhost '{self.vhost.name}'"
 

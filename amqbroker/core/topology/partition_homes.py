@@ -9,8 +9,6 @@ own idea of the home. Clusters whose policies disagree therefore refuse each oth
 never pass messages in a circle.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core.definitions.cluster_name import cluster_name

@@ -13,8 +13,6 @@ queues while their messages wait in the old ones. Deleting the exchange deletes 
 is refused while one of them has messages.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth import permissions

@@ -1,7 +1,5 @@
 """Finds the queues that dead-letter to an exchange, or the exchanges that fall back on it."""
 
-from __future__ import annotations
-
 from typing import final
 
 

@@ -1,7 +1,5 @@
 """The files, volumes and variables of a container, and the data directory that they select."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """Refuses or reports RabbitMQ's settings where they are ignored, and guards the first password."""
 
-from __future__ import annotations
-
 import filecmp
 import glob
 import os

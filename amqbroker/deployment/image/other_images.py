@@ -6,8 +6,6 @@ RABBITMQ_USERNAME. They therefore apply only where RabbitMQ's own settings leave
 Source: Bitnami's `rabbitmq-env.sh` and `librabbitmq.sh`, and the former `docker-entrypoint.sh`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

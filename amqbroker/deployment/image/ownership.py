@@ -1,7 +1,5 @@
 """Gives the data directory to the broker's user, and gives up root's rights."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import stat

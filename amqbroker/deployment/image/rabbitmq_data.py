@@ -1,7 +1,5 @@
 """Finds the data that RabbitMQ has left in a container, and refuses to start empty beside it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

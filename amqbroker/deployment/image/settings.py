@@ -1,7 +1,5 @@
 """The settings of the replacement image: RabbitMQ's, translated at every start and reload."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.config import Config, ConfigError, Problem

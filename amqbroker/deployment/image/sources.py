@@ -1,7 +1,5 @@
 """Collects the configuration that RabbitMQ would read in a container: its files and variables."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

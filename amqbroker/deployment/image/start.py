@@ -1,7 +1,5 @@
 """Prepares a broker's start: the order of the checks, and the process's own setup."""
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

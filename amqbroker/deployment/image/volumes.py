@@ -1,7 +1,5 @@
 """Checks that the data directory is on the deployment's volume, and tells other commands of it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

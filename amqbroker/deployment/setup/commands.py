@@ -3,14 +3,12 @@
 Imports are local, because `amqbroker --help` loads this module.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, override
 
 import click
 
@@ -29,6 +27,7 @@ _directory_argument: Final = click.argument("directory", type=click.Path(path_ty
 
 
 class _Group(SectionedGroup):
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         from amqbroker.config import ConfigError
 

@@ -1,7 +1,5 @@
 """Combines generated files with the operator's edits, including their comments."""
 
-from __future__ import annotations
-
 import re
 from difflib import SequenceMatcher
 from typing import Final

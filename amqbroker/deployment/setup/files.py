@@ -1,7 +1,5 @@
 """File operations of the setup commands, and the error that these commands report."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

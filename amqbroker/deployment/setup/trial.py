@@ -1,7 +1,5 @@
 """Runs a generated three-node cluster on loopback, until it is interrupted."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

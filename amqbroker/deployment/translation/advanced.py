@@ -4,8 +4,6 @@ A term that rabbitmq.conf can also express gets the key that it has there. Any o
 Erlang name, `application.name`, which remainder.py judges.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final

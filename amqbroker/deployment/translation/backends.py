@@ -3,8 +3,6 @@
 A back end that cannot be reproduced exactly is left out, so that its users are refused.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from amqbroker.deployment.translation.management import is_management_enabled

@@ -1,7 +1,5 @@
 """Translates the settings that show that RabbitMQ runs as a cluster."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from typing import Final

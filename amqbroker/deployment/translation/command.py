@@ -1,7 +1,5 @@
 """The `translate-config` command."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -4,8 +4,6 @@ Only single quotes quote a value, and three of them may enclose several lines. O
 `#` starts a comment, even in the middle of a word.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Formats a translation as a commented amqbroker.yaml."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

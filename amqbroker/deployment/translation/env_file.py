@@ -1,7 +1,5 @@
 """Converts the variables in rabbitmq-env.conf, which is a shell script, to entries."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Final

@@ -1,7 +1,5 @@
 """Parses the Erlang terms in advanced.config and enabled_plugins."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

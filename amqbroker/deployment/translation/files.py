@@ -1,7 +1,5 @@
 """Finds and reads the files of RabbitMQ's configuration directory, in RabbitMQ's order."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Translates the limits on clients, the resource alarms and the log."""
 
-from __future__ import annotations
-
 import re
 from typing import Final, get_args
 
@@ -61,7 +59,7 @@ def translate_limits(translation: Translation) -> None:
     translation.set("limits.consumer_timeout_action", action, response)
     if entry := translation.get("default_queue_type"):
         name = entry._replace(value=re.sub(r"^rabbit_(\w+)_queue$", r"\1", entry.value))
-        kind = translation.choice(name, get_args(QueueTypeName), "classic")
+        kind = translation.choice(name, get_args(QueueTypeName.__value__), "classic")
         translation.set("default_queue_type", kind, entry)
     translation.copy("server_properties.cluster_name", translation.get("cluster_name"))
 

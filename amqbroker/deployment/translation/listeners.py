@@ -1,7 +1,5 @@
 """Translates the AMQP listeners and the SASL mechanisms that they offer."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final

@@ -1,7 +1,5 @@
 """Translates the listeners of the management and Prometheus plugins."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.config.model import DEFAULT_HTTP_PORT, DEFAULT_METRICS_PORT

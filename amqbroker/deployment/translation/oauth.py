@@ -4,8 +4,6 @@ RabbitMQ can have several resource servers, each with its own provider. The firs
 Another becomes an additional audience if its tokens mean the same, and is left out otherwise.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, get_args
 from urllib.parse import urlencode
@@ -110,7 +108,9 @@ def _translate_provider(translation: Translation, provider: str) -> bool:
     key_set = translation.get(f"{provider}.jwks_uri") or translation.get(f"{provider}.jwks_url")
     files = translation.find(f"{provider}.signing_keys.*")
     algorithms = translation.find(f"{provider}.algorithms.*")
-    supported = [entry for entry in algorithms if entry.value in get_args(SigningAlgorithm)]
+    supported = [
+        entry for entry in algorithms if entry.value in get_args(SigningAlgorithm.__value__)
+    ]
     for entry in algorithms:
         if entry not in supported:
             translation.report(

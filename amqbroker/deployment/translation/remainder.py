@@ -1,7 +1,5 @@
 """Judges the enabled plugins, and the entries that have no counterpart among the settings."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.deployment.translation.state import Translation, Verdict, key_pattern

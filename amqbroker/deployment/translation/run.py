@@ -1,7 +1,5 @@
 """The steps of a translation: read the files, translate them, report and write the result."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

@@ -1,12 +1,10 @@
 """The state of a translation: RabbitMQ's entries, the resulting settings, and the findings."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from enum import Enum
 from functools import cache
-from typing import Final, NamedTuple, final
+from typing import Final, NamedTuple, final, override
 
 from amqbroker.config.sizes import parse_size
 
@@ -53,6 +51,7 @@ class Finding(NamedTuple):
     key: str
     reason: str
 
+    @override
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.where, self.verdict.value, self.key, self.reason)))
 

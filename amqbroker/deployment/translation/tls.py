@@ -1,7 +1,5 @@
 """Translates the TLS options of the AMQP and HTTPS listeners."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from typing import Final

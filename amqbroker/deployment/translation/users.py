@@ -1,7 +1,5 @@
 """Translates the users that exist at the first start, and the import of definitions."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.config import FirstStart

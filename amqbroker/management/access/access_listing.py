@@ -1,7 +1,5 @@
 """Listings of users, permissions, policies and parameters, with rabbitmqctl's column names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
@@ -15,7 +13,7 @@ from amqbroker.management.listings.listing import ListingSpec, Lookup
 from amqbroker.management.values import to_json
 from amqbroker.releases import PROTECTION_FIELD
 
-Item = dict[str, object]
+type Item = dict[str, object]
 
 
 def _make_listing(

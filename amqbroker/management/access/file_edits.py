@@ -9,8 +9,6 @@ or lies ahead of the node's position. For example, node a reloads a file with th
 an operator deletes ann. When node b gets that file, ann stays deleted.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
@@ -40,11 +38,11 @@ _EMPTY: Final = {
 
 # (kind, name) stands for an object's existence. A longer path leads into its stored table, such as
 # ("user", "ann", "permissions", "/").
-Path = tuple[str, ...]
+type Path = tuple[str, ...]
 # In edits, None removes a field or an object.
-Fields = dict[Path, object]
+type Fields = dict[Path, object]
 # For each field's digest, the number of values in its history that a node has passed.
-Positions = dict[str, int]
+type Positions = dict[str, int]
 
 
 def flatten(definitions: Mapping[bytes, bytes]) -> Fields:

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_parameter_validation`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Final
 

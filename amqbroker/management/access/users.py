@@ -10,8 +10,6 @@ thread. Only internal users can be administered; auth/backends.py handles logins
 Source: RabbitMQ's `rabbit_auth_backend_internal` and `rabbitmq_cli`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 

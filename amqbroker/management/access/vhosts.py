@@ -6,8 +6,6 @@ configuration at the next start, and an administrator who changes it is warned a
 Source: RabbitMQ's `rabbit_vhost`, `rabbit_vhost_limit` and `rabbitmq_cli`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Final

@@ -7,8 +7,6 @@ Source: RabbitMQ's `rabbit_definitions`, `add_vhost`, `add_permission`, `add_par
 `add_policy`, and `rabbit_auth_backend_internal:put_user`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """The fields of a definitions document, and the kinds of their values."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Parses a definitions file, whether it comes from a path, standard input or an HTTP request."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, BinaryIO, Final

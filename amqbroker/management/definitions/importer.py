@@ -14,8 +14,6 @@ Both phases are iterators, so that the caller can spread them over several turns
 Source: RabbitMQ's `rabbit_definitions:apply_defs`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, final
 

@@ -4,8 +4,6 @@ Most unsupported features are harmless, but an application may rely on a length 
 exchange or a route. These warnings are therefore shown last, and name the affected queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, final
 

@@ -3,8 +3,6 @@
 All sections share one plan, because later entries refer to objects from earlier ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, final
 
@@ -22,7 +20,7 @@ NO_QUEUE_TYPE: Final = "undefined"
 HINTS_MAX: Final = 100
 
 # A function that applies one change of an import and returns the journal position to wait for.
-Step = Callable[[], int]
+type Step = Callable[[], int]
 
 
 @final

@@ -7,8 +7,6 @@ it would also truncate classic queues, and hide their policy. So its `apply-to` 
 The CLI uses this module, so it must not import the broker.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from amqbroker.queue_options import AMQBROKER, CLASSIC, POLICY_KEYS, QUORUM, STREAM
@@ -22,7 +20,7 @@ from amqbroker.queues.rules.policies import (
 )
 from amqbroker.rabbitmq_versions import UNSUPPORTED_POLICY_KEYS, Version, is_listed
 
-Item = dict[str, Any]
+type Item = dict[str, Any]
 
 OPERATOR_POLICY: Final = "operator_policy"
 TYPE_OF_TARGET: Final = {CLASSIC_QUEUES: CLASSIC, QUORUM_QUEUES: QUORUM, STREAMS: STREAM}

@@ -3,8 +3,6 @@
 An invalid value is replaced by a default, so that a single pass finds all errors.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, final
 
@@ -14,7 +12,7 @@ from amqbroker.management.lookup import is_text
 from amqbroker.management.values import arguments_error
 from amqbroker.wire.properties import SHORT_STRING_MAX
 
-Item = dict[str, object]
+type Item = dict[str, object]
 
 # Fields that must fit in an AMQP short string.
 SHORT_STRING_FIELDS: Final = (

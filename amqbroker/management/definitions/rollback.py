@@ -5,8 +5,6 @@ The CLI uses this module, so it must not import the broker.
 rabbitmq_versions.py has the differences between the versions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, final
 
@@ -36,7 +34,7 @@ from amqbroker.rabbitmq_versions import (
 )
 from amqbroker.releases import PROTECTION_FIELD, PUBLISH_LIMITS
 
-Item = dict[str, Any]
+type Item = dict[str, Any]
 
 # The keys of policies, limits and parameters that no supported version accepts.
 _UNKNOWN_KEYS: Final = (

@@ -6,8 +6,6 @@ As in RabbitMQ, users and global parameters are skipped, and a copy gets no perm
 users that do not exist.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import final

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_definitions`, `add_exchange`, `add_queue` and `add_binding`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, final
 

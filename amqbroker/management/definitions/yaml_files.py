@@ -4,14 +4,12 @@ The type of a scalar without quotes depends on its place in the document, not on
 `name: 1.10` is text, and `priority: 10` is a number.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any, Final, final
+from typing import Any, Final, final, override
 
 import yaml
 
@@ -47,18 +45,22 @@ class DefinitionsReader(YamlReader[object]):
     def __init__(self, text: str) -> None:
         super().__init__(text, _LOADER)
 
+    @override
     def sequence(self, start: Any, items: list[object]) -> object:
         _check_tag(start, "seq")
         return items
 
+    @override
     def mapping(self, start: Any, items: dict[str, object], keys: dict[str, Any]) -> object:
         _check_tag(start, "map")
         return items
 
+    @override
     def key(self, event: Any) -> str:
         _check_pasted(event)
         return str(event.value if event.tag is None else _tagged(event))
 
+    @override
     def scalar(self, event: Any, path: Path) -> object:
         text = event.value
         if event.tag is not None:

@@ -1,7 +1,5 @@
 """Tells a developer what to change about a client problem."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import islice, pairwise

@@ -1,7 +1,5 @@
 """Findings about certificates that have expired, or soon will."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker

@@ -1,7 +1,5 @@
 """Lists the recent problems of a node's clients (core/client_problems.py)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final, final

@@ -1,7 +1,5 @@
 """Finds the dead-letter and alternate routes that end nowhere, before they lose a message."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from amqbroker.core.broker import Broker

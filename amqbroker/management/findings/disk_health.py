@@ -1,7 +1,5 @@
 """The health of a node's disk, as reported in the status, the metrics and the findings."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import final

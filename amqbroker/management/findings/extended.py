@@ -1,7 +1,5 @@
 """A node's findings that raise no alert, and are therefore gathered only for a list."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Sequence
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """Explain why a consumer receives nothing although its queue has ready messages."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.management.findings.kinds import PAUSED

@@ -4,8 +4,6 @@ because another policy takes precedence.
 A key is not lost if the queue could not use it anyway, or gets it from another policy.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.vhost import VirtualHost

@@ -1,7 +1,5 @@
 """The kinds of findings, their severities and their columns. The CLI imports this module."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.queues.statistics.reasons import GIVEN_UP

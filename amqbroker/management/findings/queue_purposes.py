@@ -5,8 +5,6 @@ and newest messages. If in doubt, it is a work queue: a false alarm is better th
 docs/reference/FINDINGS.md states the rules for operators.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

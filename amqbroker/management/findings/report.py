@@ -6,8 +6,6 @@ the time. `Findings` inspects one queue per call, so that the caller can yield t
 batches.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from heapq import nlargest, nsmallest
@@ -30,7 +28,7 @@ QUEUE_KINDS: Final = (
     kinds.DROPPING,
 )
 
-Row = list[object]
+type Row = list[object]
 
 
 @final

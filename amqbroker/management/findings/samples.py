@@ -1,7 +1,5 @@
 """Finds the mistakes that show only in a queue's messages, by reading a few that are in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from typing import Final

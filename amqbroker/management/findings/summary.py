@@ -1,7 +1,5 @@
 """Combines the findings of all nodes into one ranked, worded list, for the API, ctl and tests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -12,7 +10,7 @@ from amqbroker.management.findings.wording import word
 from amqbroker.queues.statistics import reasons
 from amqbroker.text.redaction import text_without_secrets, without_url_passwords
 
-Finding = dict[str, Any]
+type Finding = dict[str, Any]
 
 _CLIENT_FIELDS: Final = ("connection", "client", "user", "object", "advice")
 _LEDGER_KINDS: Final = frozenset(reason.name for reason in reasons.ALL)

@@ -5,10 +5,8 @@ is `summary | advice`. `{n:noun}` is the count with its noun, and a part in brac
 the reason is empty. A node's own advice (advice.py) replaces that of the template.
 """
 
-from __future__ import annotations
-
 import re
-from typing import Any, Final
+from typing import Any, Final, override
 
 from amqbroker.management.findings import kinds
 
@@ -174,6 +172,7 @@ _UNKNOWN: Final = "'{name}' has the problem {kind}[: {reason}] | "
 
 
 class _Count(int):
+    @override
     def __format__(self, noun: str) -> str:
         return f"{int(self):,}" + (noun and f" {noun}{'' if self == 1 else 's'}")
 

@@ -3,8 +3,6 @@
 Source: the info keys of RabbitMQ's `rabbit_reader` and `rabbit_channel`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Source: the info keys of RabbitMQ's `rabbit_queue_consumers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final, final

@@ -4,8 +4,6 @@ Such a queue is listed by another node, which has none of the queue's messages o
 counts in its row are meaningless. They are still sent between nodes, but clients get null.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS

@@ -3,8 +3,6 @@
 Source: the info keys of RabbitMQ's `rabbit_exchange` and `rabbit_binding`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -2,8 +2,6 @@
 them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker

@@ -4,8 +4,6 @@
 accepts it. A mirror's pid is the name of its node.
 """
 
-from __future__ import annotations
-
 from amqbroker.queues.consumers import Consumer
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.consumer import ChannelConsumer

@@ -4,8 +4,6 @@ The command line imports this module, so it must not import the broker. A column
 names an attribute of `QueueItem`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Final
 

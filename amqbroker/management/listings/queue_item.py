@@ -4,8 +4,6 @@ A listing reads all of a row's properties in one call, and this module is compil
 interpreted code.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.core.broker import Broker

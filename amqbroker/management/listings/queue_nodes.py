@@ -4,8 +4,6 @@ RabbitMQ's terms depend on the queue type: a classic queue has a master and slav
 queue has members, one of which is the leader.
 """
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 

@@ -1,7 +1,5 @@
 """Finds the queues with the largest values in one column, without keeping a row for each queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 

@@ -3,8 +3,6 @@
 Source: the info keys of RabbitMQ's `rabbit_amqqueue`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Builds the rows of similar objects by copying, because most of their columns are equal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final, final
 

@@ -4,8 +4,6 @@
 All other states have their own columns. The CLI imports this module without the broker.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED

@@ -7,8 +7,6 @@ none.
 Source: RabbitMQ's `rabbit_mgmt_format` and `rabbit_mgmt_stats`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.core.broker import Broker
@@ -44,7 +42,7 @@ MESSAGE_COUNT_INDEXES: Final[dict[str, tuple[int, ...]]] = {
     "messages_unacknowledged": (UNACKED_COUNT_INDEX,),
 }
 
-Stats = dict[str, object]
+type Stats = dict[str, object]
 
 
 def rate(history: History, sample_number: int, indexes: tuple[int, ...]) -> float:

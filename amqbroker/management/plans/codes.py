@@ -1,7 +1,5 @@
 """The names that plans share with their clients. The CLI imports this module."""
 
-from __future__ import annotations
-
 from typing import Final
 
 # The commands that may delete the queue of a shovel.

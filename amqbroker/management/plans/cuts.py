@@ -1,7 +1,5 @@
 """Names the routes that a change cuts, or that it creates although they end nowhere."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from amqbroker.exchanges.base import QUEUE, Destination

@@ -4,8 +4,6 @@ An import validates the document, and creates what is missing. An ordinary user 
 that user's objects are declared one by one instead, which checks the permissions for each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, final
 
@@ -38,7 +36,7 @@ TOPOLOGY: Final = ("exchanges", "queues", "bindings")
 # An ordinary user must not even learn whether these match the broker's.
 PRIVATE_SECTIONS: Final = ("users", "permissions", "topic_permissions", "global_parameters")
 
-Entry = tuple[str, Item]
+type Entry = tuple[str, Item]
 
 
 @final

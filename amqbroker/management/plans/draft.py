@@ -4,8 +4,6 @@ A draft has no messages, clients or files. Copying 100,000 queues would take sec
 the objects that its commands name, and those that could be deleted along with them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from random import Random

@@ -3,8 +3,6 @@
 This predicts core/dead_letters/router.py. tests/operator/aftermath.py compares the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from math import inf
 from typing import NamedTuple, final

@@ -1,12 +1,10 @@
 """Describes a queue's present and future dead letters, so that another node can route them."""
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from bisect import insort
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, final
+from typing import Final, NamedTuple, final, override
 
 from amqbroker.exchanges.base import Table
 from amqbroker.management.search.collectors import Collector, Match, Position
@@ -73,6 +71,7 @@ class Sample(Collector):
         self._count_max = count_max
         self._bytes = 0
 
+    @override
     def add(self, match: Match) -> None:
         kept, whole = self.messages, match.message
         message = Message(0, whole.address, 0, whole.header, b"", False)

@@ -4,12 +4,10 @@ A count describes the queue at rest: its consumers have returned their messages,
 ended. It omits what the queue would then lose without the change too.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, final
+from typing import Any, Final, final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import check_is_leader, find_deletable_queue
@@ -158,6 +156,7 @@ class Overflow(Collector):
         is_mixed = queue.has_default_priorities() and len(queue.lines()) > 1
         self.needs_sizes = 0 < self._estimate <= MEASURED_MAX and not is_mixed
 
+    @override
     def add(self, match: Match) -> None:
         size = int(match.message.body_bytes())
         insort(self._head, (match.position, size))

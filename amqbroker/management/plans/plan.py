@@ -1,7 +1,5 @@
 """The plan of some commands: how their draft differs from the broker."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, final
@@ -41,11 +39,11 @@ from amqbroker.sessions.client import Client
 from amqbroker.text.formats import format_names
 from amqbroker.text.redaction import without_secrets
 
-Item = dict[str, Any]
+type Item = dict[str, Any]
 # A virtual host and a name.
-Place = tuple[str, str]
+type Place = tuple[str, str]
 # The section and the identifying values of a definition.
-Identity = tuple[object, ...]
+type Identity = tuple[object, ...]
 
 CREATE, CHANGE, DELETE = "create", "change", "delete"
 # The lists of a plan's document.

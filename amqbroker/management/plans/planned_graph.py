@@ -1,7 +1,5 @@
 """The routes of a virtual host after a change: those of a draft, laid over the broker's."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import final, override

@@ -7,8 +7,6 @@ This works like a garbage collector. Whatever is in use or is no candidate survi
 that a survivor leads to (management/route_graph.py), as far as traffic.py finds it needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter

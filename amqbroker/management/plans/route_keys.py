@@ -5,8 +5,6 @@ exception is a route back to where its messages came from, as in a retry topolog
 subscribers of that exchange would be kept, and would fill without a consumer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from typing import final
 

@@ -9,8 +9,6 @@ of the keys that it is known to carry, and a binding is needed in three cases:
 - The exchange would be left without any binding.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, final
 

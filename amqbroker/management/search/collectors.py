@@ -1,11 +1,9 @@
 """What a search does with the messages that match: keep the first few, count them, or act."""
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections import defaultdict
-from typing import Final, NamedTuple, final
+from typing import Final, NamedTuple, final, override
 
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.values import to_json
@@ -34,7 +32,7 @@ from amqbroker.wire.tables import checked_value_end, decode_checked_table
 
 # A place in a queue's delivery order: the negated line id, the index, and a number that tells apart
 # the dead letters of refused publishes, which have no index of their own.
-Position = tuple[int, int, int]
+type Position = tuple[int, int, int]
 START: Final[Position] = (-ALL, 0, 0)
 END: Final[Position] = (ALL, 0, 0)
 
@@ -47,7 +45,7 @@ VALUE_LENGTH_MAX: Final = 256
 IDS_MAX: Final = 10
 ID_LENGTH_MAX: Final = 128
 # The value by which a message is counted, or None if it has none. A table or an array is JSON text.
-Value = str | float | None
+type Value = str | float | None
 
 
 class Match(NamedTuple):
@@ -91,6 +89,7 @@ class FirstMatches(Collector):
         self._bytes_max = bytes_max
         self._bytes = 0
 
+    @override
     def add(self, match: Match) -> None:
         matches = self.matches
         at = bisect_left(matches, match.position, key=_position_of)
@@ -124,6 +123,7 @@ class Excerpts(FirstMatches):
         super().__init__(count, body_bytes_max, bytes_max)
         self.body_sizes: dict[Position, int] = {}
 
+    @override
     def add(self, match: Match) -> None:
         whole = match.message
         self.body_sizes[match.position] = len(whole.body)
@@ -162,6 +162,7 @@ class Counter(Collector):
         self._last_encoded = b""
         self._last_value: Value = None
 
+    @override
     def add(self, match: Match) -> None:
         self.add_group(self._value_of(match), 1, len(match.message.body))
 
@@ -237,6 +238,7 @@ class Extent(Collector):
         self.problems: list[str] = []
         self.ids: list[str] = []
 
+    @override
     def add(self, match: Match) -> None:
         if self._ignores_due and remaining_delay_ms(match.message, match.line.queue.context) <= 0:
             return
@@ -262,6 +264,7 @@ class RetryNow(Collector):
         self.has_early_task = False
         self.has_found_no_room = False
 
+    @override
     def add(self, match: Match) -> None:
         if release_would_displace(match.line.queue, match.message.body_bytes()):
             self.has_found_no_room = True

@@ -3,11 +3,9 @@
 The broker keeps no state between two batches. The cursor has the part of each line that remains.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
-from typing import Final, NamedTuple, final
+from typing import Final, NamedTuple, final, override
 
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.search.collectors import Collector, Match, Position
@@ -77,6 +75,7 @@ class ExportBatch(Collector):
         # The first match that is left for the next batch.
         self._next: Position | None = None
 
+    @override
     def add(self, match: Match) -> None:
         position = match.position
         if position == self._too_new or position > self.bound or position in self._messages:

@@ -1,7 +1,5 @@
 """Describes a match of a search: where the message is, and why it waits or who holds it."""
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
 from amqbroker.management.findings.idle_consumers import (

@@ -1,10 +1,8 @@
 """The places in which a queue keeps its messages, in the form that a search needs."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Sequence
-from typing import final
+from typing import final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.message import ON_REMOTE_NODE
@@ -110,6 +108,7 @@ class StreamSource(LineSource):
         super().__init__(line, wanted)
         self._stream = stream
 
+    @override
     def entries(
         self, start: int, end: int, count_max: int = states.ALL
     ) -> list[tuple[str, list[QueueEntry]]]:
@@ -121,20 +120,25 @@ class StreamSource(LineSource):
         entries, end_offset = [by_index[index] for index in indexes], self._stream.end_offset()
         return [(READY, [entry for entry in entries if offset_of(entry.message) < end_offset])]
 
+    @override
     def next_segment(self, start: int) -> Segment | None:
         segments = self._stream.storage.segments() if READY in self._states else []
         position = bisect_segments(segments, start)
         return segments[position] if position < len(segments) else None
 
+    @override
     def first_stored(self, segment: Segment) -> int:
         return segment.first
 
+    @override
     def read_position(self, segment: Segment, index: int) -> tuple[int, bool]:
         return FILE_HEADER_BYTES, False
 
+    @override
     def has_stored(self, segment: Segment) -> bool:
         return segment.live() > 0
 
+    @override
     def is_stored(self, segment: Segment, index: int, flags: int) -> bool:
         is_live = segment.live() > 0 and not segment.settled.contains(index)
         return is_live and offset_in(segment, index) < self._stream.end_offset()

@@ -15,8 +15,6 @@ separate pass before the walk, and again after it if the queue has delivered any
 message is therefore missed only if it is both delivered and requeued while the search runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Final, final
 
@@ -48,10 +46,10 @@ from amqbroker.transfer.selection import Selection
 # The requests other than reads: let other clients run, or wait until a segment has been written.
 PAUSE: Final = "pause"
 AWAIT_WRITE: Final = "await write"
-Request = SegmentSlice | str
-Steps = Generator[Request, bytes | None]
+type Request = SegmentSlice | str
+type Steps = Generator[Request, bytes | None]
 # Entries with the state and the message that each had when it was listed. A pause may change both.
-Captured = list[tuple[str, QueueEntry, Message]]
+type Captured = list[tuple[str, QueueEntry, Message]]
 
 # The work between two pauses. Examining a message is one unit, plus one for every BYTES_PER_UNIT.
 WORK_PER_STEP: Final = 500

@@ -1,7 +1,5 @@
 """Recognises the clients of either broker in its listings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ a run's *claim*, a global parameter. A run writes its claim before it reads the 
 one of two simultaneous runs notices the other.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import secrets

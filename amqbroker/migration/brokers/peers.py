@@ -1,7 +1,5 @@
 """Asks other brokers over AMQP for the facts that RabbitMQ's HTTP API does not have."""
 
-from __future__ import annotations
-
 import math
 import socket
 from collections import defaultdict
@@ -35,7 +33,7 @@ _READ_BYTES: Final = 65536
 # The arguments that a stream can have. A refusal names only the first one that differs.
 _STREAM_ARGUMENTS: Final = ("max-age", "max-length-bytes", "stream-", "initial-", "queue-leader-")
 
-_Question = Callable[[LinkConnection], Script[None]]
+type _Question = Callable[[LinkConnection], Script[None]]
 
 
 @final

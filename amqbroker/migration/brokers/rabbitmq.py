@@ -1,7 +1,5 @@
 """A client of RabbitMQ's HTTP API."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from base64 import b64encode
@@ -10,7 +8,7 @@ from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from time import sleep
-from typing import Final, final
+from typing import Final, final, override
 from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.console.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
@@ -77,6 +75,7 @@ class RabbitMQ:
         self._ca_file = ca_file
         self._address = url.netloc.rpartition("@")[2]
 
+    @override
     def __str__(self) -> str:
         return f"{self._url.scheme}://{self._address}"
 

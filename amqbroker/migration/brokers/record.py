@@ -1,7 +1,5 @@
 """The facts that one run of the command leaves for the next, in global parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from copy import deepcopy
 from typing import Any, Final, final

@@ -9,8 +9,6 @@ runs with a queue of its own. That queue is deleted only after RabbitMQ's link r
 bridge has caught up. The messages of those few seconds arrive twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Set
 from contextlib import contextmanager
 from time import monotonic, sleep

@@ -12,8 +12,6 @@ messages of a stream have a mark that the shovel skips. RabbitMQ's shovels canno
 rollback starts them only after the stream has been copied.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace

@@ -9,8 +9,6 @@ have an `expiration`, which no broker reports. Such a queue has a *standing* sho
 slot, and keeps running between `--follow` and the next run.
 """
 
-from __future__ import annotations
-
 import secrets
 import signal
 from collections import Counter

@@ -1,7 +1,5 @@
 """Notices the clients that read a queue with `basic.get`, which no broker lists as consumers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Final, final
 

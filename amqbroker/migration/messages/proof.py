@@ -13,8 +13,6 @@ A message that expires at the destination has outlived its TTL, so the source wo
 too, unless a consumer there could have taken it. Such a queue is called *contested*.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """Tracks one queue during a run: its shovel, its counts, and whether it has been moved."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from typing import Final

@@ -1,7 +1,5 @@
 """Creates, lists and deletes the shovels of a migration in the local broker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final, final

@@ -10,8 +10,6 @@ that retention has removed. Only a delivery reveals an offset, so two short-live
    has no publisher, but then the copy becomes idle.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

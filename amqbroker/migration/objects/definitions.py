@@ -1,7 +1,5 @@
 """Selects the definitions that a migration copies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Set
 

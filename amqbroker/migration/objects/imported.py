@@ -9,8 +9,6 @@ missing one. That gets its bindings and policies back, and a missing virtual hos
 entries and users. So does a deleted link, which the source still runs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -34,7 +32,7 @@ _VOLATILE: Final = (AUTHOR_FIELD, PAUSED_FIELD, "resource-cleanup-mode")
 _DIGEST_LENGTH: Final = 12
 
 # The digests of entries' contents, by virtual host and digest of the identity.
-Digests = dict[QueueKey, str]
+type Digests = dict[QueueKey, str]
 
 
 @final

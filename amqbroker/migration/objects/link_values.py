@@ -1,7 +1,5 @@
 """Reads the settings of links, and converts those that mean something else in the other broker."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import Final
 from urllib.parse import SplitResult, quote, unquote, urlsplit

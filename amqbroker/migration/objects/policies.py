@@ -3,8 +3,6 @@
 RabbitMQ 3.13 reports a queue's effective policy only as part of its statistics.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

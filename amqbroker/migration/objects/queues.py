@@ -1,15 +1,13 @@
 """The state of a queue in either broker, in a form that does not depend on the direction."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, override
 
 from amqbroker.transfer.shovels.own_queue import is_shovel_queue
 
-Item = dict[str, Any]
+type Item = dict[str, Any]
 
 # The lowest limits with which a queue can go unread while its shovel starts or is replaced.
 LIMITS_MIN: Final = {"message-ttl": 5000, "max-length": 10, "max-length-bytes": 10_000}
@@ -23,6 +21,7 @@ class QueueKey(NamedTuple):
     vhost: str
     name: str
 
+    @override
     def __str__(self) -> str:
         return f"queue '{self.name}' in vhost '{self.vhost}'"
 
@@ -182,7 +181,7 @@ class QueueState:
         return [value for value in values if value is not None]
 
 
-Queues = dict[QueueKey, QueueState]
+type Queues = dict[QueueKey, QueueState]
 
 
 def enables_federation(options: Mapping[str, object]) -> bool:

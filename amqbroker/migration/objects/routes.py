@@ -4,12 +4,10 @@ The import copies all other routes. Two kinds are missing at the destination: th
 queues of subscribers, and, until the next look, those that applications add during a run.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Set
-from typing import NamedTuple, final
+from typing import NamedTuple, final, override
 
 from amqbroker.core.unroutable import needs_no_listener
 from amqbroker.migration.objects.link_values import local_source, value_of
@@ -30,6 +28,7 @@ class Route(NamedTuple):
     def queue(self) -> QueueKey | None:
         return self.target if self.kind == "queue" else None
 
+    @override
     def __str__(self) -> str:
         return (
             f"the binding from exchange '{self.exchange.name}' to {self.kind} '{self.target.name}' "

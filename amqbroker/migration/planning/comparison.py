@@ -1,7 +1,5 @@
 """Finds the definitions that only the destination has, since an import deletes nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from amqbroker.migration.messages.shovels import ROLLBACK_PREFIX

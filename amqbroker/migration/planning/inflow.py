@@ -5,8 +5,6 @@ shovels restart between two runs, and RabbitMQ does not report the messages that
 time. Routing keys are ignored: an exchange counts as feeding everything that is bound to it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -21,7 +19,7 @@ _EXCHANGE: Final = "exchange"
 _ALTERNATE: Final = "alternate-exchange"
 
 # The kind and the key of a queue or an exchange.
-_Target = tuple[str, QueueKey]
+type _Target = tuple[str, QueueKey]
 
 
 def overflowing_queues(plan: Plan) -> set[QueueKey]:

@@ -1,7 +1,5 @@
 """Decides which queues are moved, and explains the risks."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence, Set

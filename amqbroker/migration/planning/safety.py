@@ -5,14 +5,12 @@ must be stopped, and `unsupported` if the destination cannot take it over. An un
 setting is unsupported, and an object whose safety depends on missing data is not live.
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from amqbroker.core.names import INTERNAL_PURPOSE
 from amqbroker.management.access.vhosts import MAX_CONNECTIONS
@@ -85,6 +83,7 @@ class Risk(NamedTuple):
     def safety(self) -> str:
         return OFFLINE if self.refuses in (WITH_CLIENTS, WITH_FOLLOW) else UNSUPPORTED
 
+    @override
     def __str__(self) -> str:
         place = f" in vhost '{self.key.vhost}'" if self.key.vhost else ""
         return f"{self.kind} '{self.key.name}'{place}: {self.reason}"

@@ -23,8 +23,6 @@ position.
 Source: RabbitMQ 3.13's `mc:record_death`, `mc:is_death_cycle`, `mc_amqpl` (`death_table`).
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i64_be

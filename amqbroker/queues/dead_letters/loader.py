@@ -9,11 +9,9 @@ neither ready nor unacknowledged.
 If the queue is deleted, its segment files are kept until loading has finished.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -151,9 +149,11 @@ class DeadLetterLoader(ReadHandler):
         memory.reads.append(request)
         self._is_reading = True
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         return bool(self._discards)
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

@@ -4,8 +4,6 @@ They are stored as ordinary messages, so consumers would otherwise receive them 
 `at-least-once` queue needs nothing from here, because its checkpoint lists them (checkpoint.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.queues.held_messages import decode_held, encode_held, take_ready

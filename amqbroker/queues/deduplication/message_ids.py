@@ -7,8 +7,6 @@ Different clients encode the same number in different widths. A stored digest ca
 so a number is stored in the width in which it arrived, and lookups try the other widths too.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import blake2b
 from typing import Final

@@ -8,8 +8,6 @@
 Release 0.4 reads UNTIL_FINISHED as a deadline that has passed.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be

@@ -4,8 +4,6 @@ While a message waits, `x-delay` is negated and `x-delayed-until` holds the end 
 are the first entries of the table, or the last ones if the message is a dead letter.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter, read_i64_be, write_i32_be, write_i64_be

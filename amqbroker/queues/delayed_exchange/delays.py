@@ -13,8 +13,6 @@ jitter do not cause extra hops. The message keeps its exact deadline, but may ha
 message ahead of it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from mypy_extensions import i64

@@ -9,8 +9,6 @@ so a queue with little traffic is judged too. Dropped messages are counted whate
 because they cannot be replayed.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

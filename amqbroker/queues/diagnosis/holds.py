@@ -4,8 +4,6 @@ sessions/monitoring/old_deliveries.py finds the candidates. The broker cannot te
 a long one, so it also remembers how long the queue's deliveries have taken when they did finish.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

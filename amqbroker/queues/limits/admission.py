@@ -15,8 +15,6 @@ could wait for each other.
 Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_deliver_or_enqueue`, `will_overflow`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64

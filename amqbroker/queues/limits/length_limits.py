@@ -16,8 +16,6 @@ lose both.
 Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_drop_head`, `requeue_and_run`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64

@@ -5,8 +5,6 @@ too many messages, the head of the queue may be on disk, or the next deadline li
 The `Pruner` budgets each turn and remembers where to resume.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
@@ -136,6 +134,7 @@ class Pruner(TimerTarget):
         self._timer = None
         return True
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._timer = None
         forget_inspection(self._queue)

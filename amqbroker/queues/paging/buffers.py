@@ -8,8 +8,6 @@ piece that exceeds the whole budget is read when no other is in memory.
     waiting -> being read -> fresh -> idle -> evicted, or released by its reader
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final, final
 

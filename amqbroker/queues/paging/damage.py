@@ -5,8 +5,6 @@ of the queue, the reader waits and the cluster repairs the replica (cluster/repl
 Otherwise the unreadable messages are lost, and the reader skips them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.queues.statistics.drops import Losses

@@ -13,9 +13,7 @@ the message is marked as evicted, as if the queue had read it and paged it out a
 message can then be loaded on its own.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, final, override
 
 from mypy_extensions import i64
 
@@ -201,10 +199,12 @@ class UnreadLoader(ReadHandler):
         line.memory.reads.append(request)
         self._is_reading = True
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         """Return False: an unreadable message stays in its queue, so nothing is lost."""
         return False
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

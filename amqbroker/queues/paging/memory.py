@@ -16,8 +16,6 @@ read back from memory. Publishers are blocked while paging cannot keep up. Reads
 asynchronously through `Node.messages_read`, and delay only the queue that requested them.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from librt.strings import BytesWriter

@@ -8,9 +8,7 @@ fails authentication is never skipped: its queue waits until the file is restore
 purged.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -54,6 +52,7 @@ class ReadRetry(TimerTarget):
         self._context = context
         self._request = request
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._request.attempts += 1
         self._context.memory.reads.append(self._request)
@@ -78,9 +77,11 @@ class SectorReads(ReadHandler):
         request.reader = self
         context.memory.reads.append(request)
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         return False
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

@@ -13,13 +13,11 @@ and the mean rate would stay below the limit. A bucket for which a message has w
 keeps the tokens of up to LATENESS_MAX_S beyond its burst.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import OrderedDict
 from collections.abc import Callable
 from math import inf
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -242,6 +240,7 @@ class RateLimit(Job):
         self._arrivals = []
         self._set_timer()
 
+    @override
     def step(self, budget: Budget) -> bool:
         """Wake the queue and the groups whose tokens have arrived."""
         clock = self.clock()

@@ -5,10 +5,8 @@ service refills the buckets. The buckets that are not full are spread over furth
 of their keys. A change of the rate rewrites only the first record.
 """
 
-from __future__ import annotations
-
 from struct import Struct
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 from zlib import crc32
 
 from amqbroker.queues.stored_state import (
@@ -68,6 +66,7 @@ class StoredTokens(StateWriter):
         """Write nothing more."""
         self._is_closed = True
 
+    @override
     def write(self, budget: Budget) -> bool:
         if self._is_closed:
             return False

@@ -5,8 +5,6 @@ leader therefore stores a state record for each consumer. Deliveries are not rep
 successor has to estimate which messages they hold (cluster/clients/reservations.py).
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Final
 

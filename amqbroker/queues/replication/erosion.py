@@ -1,7 +1,5 @@
 """Detects queues that lack replicas because their policy names nodes that are not members."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from amqbroker.queues.replication.placement import Placement

@@ -18,8 +18,6 @@ restart only if its data directory is undamaged and sealed (store/horizon_seal.p
 seal is revoked therefore need not sync its horizons.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import TYPE_CHECKING, Final, final
 

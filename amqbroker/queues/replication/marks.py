@@ -3,8 +3,6 @@
 Deliveries are not replicated, so a new leader without this information must mark every message.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64

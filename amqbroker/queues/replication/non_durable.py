@@ -4,8 +4,6 @@ Its replicas store their messages in the journal, but its definition stays trans
 restarts therefore drops its replica, and copies it again if the queue still exists.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.queues.stored_state import load_state, save_state

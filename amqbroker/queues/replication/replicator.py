@@ -1,7 +1,5 @@
 """The interface through which a queue reports its changes for replication to its mirrors."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from mypy_extensions import i64

@@ -4,8 +4,6 @@ Those in memory are journaled. A segment is not rewritten: it is synced, and rec
 stored message at every unsettled index. core/transient_storage.py paces this work.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

@@ -6,8 +6,6 @@ Source: RabbitMQ's `rabbit_amqqueue:declare_args`, `assert_args_equivalence` in 
 the queue types' own lists of arguments.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 

@@ -12,8 +12,6 @@ would give all first retries the same delay.
 Source: RabbitMQ 4.3's quorum queues, and LavinMQ for the multiplier.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -12,8 +12,6 @@ Source: RabbitMQ's `rabbit_policy`, `rabbit_policies`, and `unsupported_policies
 types.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -6,8 +6,6 @@ of each queue or exchange is logged at once. Later ones are summarised at growin
 Disk damage has its own log lines and findings (queues/paging/damage.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

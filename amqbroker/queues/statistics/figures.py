@@ -4,8 +4,6 @@ They are computed together, as a list in the order of FIGURES. A figure that is 
 `list_queues` has that column's name. totals.py keeps their totals.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64

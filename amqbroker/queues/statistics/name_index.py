@@ -4,8 +4,6 @@ A node has few categories, however many queues it has. A list of queues that is 
 by one of these properties is therefore a merge of a few sorted lists (api/listings/queue_pages.py).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from itertools import islice
 from typing import TYPE_CHECKING, Final, final

@@ -5,8 +5,6 @@ loses the counts of a few seconds. The next ledger books the difference between 
 and the messages that it finds.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64

@@ -7,8 +7,6 @@ date makes consumers repeat messages, but never skip any.
 On a single node, a transaction that advances a name also writes the record, in its own batch.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Final, final
 

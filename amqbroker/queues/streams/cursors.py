@@ -9,8 +9,6 @@ continues at the name's first unacknowledged offset. A consumer that its client 
 name until it has settled its deliveries.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from heapq import heappop, heappush
 from typing import Final, final

@@ -5,8 +5,6 @@ their own messages, so a message is examined by the consumers that want it, and 
 index lasts until all consumers have had their turn.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final, final
 

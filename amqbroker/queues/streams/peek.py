@@ -1,7 +1,5 @@
 """Reads messages from any offset of a stream for an operator, without a consumer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 

@@ -3,9 +3,7 @@
 Source: RabbitMQ's `rabbit_stream_queue`.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
@@ -35,6 +33,7 @@ FILTER_SIZE_KEY: Final = "stream-filter-size-bytes"
 
 @final
 class _StreamType(QueueType):
+    @override
     def create_queue(
         self,
         context: QueueContext,
@@ -49,6 +48,7 @@ class _StreamType(QueueType):
         queue.stream = Stream(queue)
         return queue
 
+    @override
     def check_arguments(self, resource: str, arguments: Table) -> None:
         if arguments.get(REPLICAS_ARGUMENT) == 0:
             raise precondition_failed(
@@ -63,27 +63,33 @@ class _StreamType(QueueType):
         if key in arguments and value_error(POLICY_KEYS[FILTER_SIZE_KEY].values, arguments[key]):
             raise precondition_failed(f"Invalid value for {key}")
 
+    @override
     def replica_count(self, arguments: Table, definition: Table) -> int | None:
         for size in (definition.get("initial-cluster-size"), arguments.get(REPLICAS_ARGUMENT)):
             if isinstance(size, int) and size > 0:
                 return size
         return QUORUM_REPLICAS
 
+    @override
     def leader_strategy(self, arguments: Table, definition: Table) -> str:
         return QUORUM_TYPE.leader_strategy(arguments, definition)
 
+    @override
     def paged_out_count(self, queue: Queue) -> int:
         return sum(int(segment.live()) for segment in _stream_of(queue).storage.segments())
 
+    @override
     def message_memory(self, queue: Queue) -> int:
         storage = _stream_of(queue).storage
         costs = [int(each.message.cost) for each in storage.entries().values()]
         return sum(costs) + len(costs) * ENTRY_OVERHEAD_BYTES + int(storage.recent.bytes)
 
+    @override
     def body_bytes_in_memory(self, queue: Queue) -> int:
         entries = _stream_of(queue).storage.entries().values()
         return sum([len(entry.message.body) for entry in entries])
 
+    @override
     def is_active(self, consumer: Consumer) -> bool:
         return _stream_of(consumer.queue).cursors.is_active(consumer)
 

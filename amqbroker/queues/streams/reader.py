@@ -10,9 +10,7 @@ for other readers and for inspection. An encrypted block that fails authenticati
 the reader waits there.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, final, override
 
 from mypy_extensions import i64
 
@@ -129,6 +127,7 @@ class Reader(ReadHandler):
         self._segment = None
         self.awaits_write = False
 
+    @override
     def evict(self) -> None:
         """Release the current piece. Its remainder is read again when it is needed."""
         if self._piece is not None:
@@ -280,6 +279,7 @@ class Reader(ReadHandler):
         self._request = request
         memory.stream_buffers.request(self, request)
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         segment = self._segment
         if request is not self._request or segment is None or segment.count == 0:
@@ -296,6 +296,7 @@ class Reader(ReadHandler):
             )
         return True
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

@@ -13,8 +13,6 @@ are committed. A message may thus be delivered under two offsets, but no offset 
 messages. If the leader fails before it has finished, the next leader starts again.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

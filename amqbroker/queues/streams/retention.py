@@ -5,8 +5,6 @@ stream still reaches the size limit, or if the segment's newest message exceeds 
 Uncommitted messages are never removed, and do not count towards the size.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

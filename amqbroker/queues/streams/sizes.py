@@ -4,8 +4,6 @@ A message counts with its properties, and a segment with the size of its file. M
 0.4 stored count only by their bodies, as they did in that release, so an upgrade removes nothing.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -5,8 +5,6 @@ mirrors and backups carry them unchanged, so a delivery edits nothing, and both 
 at a fixed distance from the start of the table.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be

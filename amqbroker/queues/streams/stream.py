@@ -9,8 +9,6 @@ A forced recovery can lose committed messages. For that case, a leader delivers 
 the cluster has reserved in the stream's placement, and a forced leader continues after them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, final, override
 
@@ -261,6 +259,7 @@ class Stream(StreamBase):
     def arrival_ms(self, message: Message) -> i64:
         return time_of(message)
 
+    @override
     def append(self, message: Message) -> i64:
         """Store a message under the next offset. Return the journal position at which it is
         durable.
@@ -290,6 +289,7 @@ class Stream(StreamBase):
             queue.ledger.entered += 1
         return position
 
+    @override
     def observe_arrivals(self) -> None:
         """Observe the next message, and later ones for as long as the stream has taps."""
         self._observed_below = OFFSET_MAX
@@ -301,6 +301,7 @@ class Stream(StreamBase):
         if not offer_arrival(self._queue, message):
             self._observed_below = self.checkpoint.full_size_from
 
+    @override
     def write_segment(
         self, queue_log: QueueLog, entries: list[Entry], is_direct: bool
     ) -> list[Entry]:
@@ -405,6 +406,7 @@ class Stream(StreamBase):
             offset = max(offset, i64(min(max(start, 0), OFFSET_MAX)))
         return Progress(offset, since_ms, subscription.name != "")
 
+    @override
     def add_consumer(self, consumer: Consumer) -> None:
         """Start serving a consumer from its `progress`, or else as its arguments specify."""
         subscription = Subscription(consumer.arguments)
@@ -428,6 +430,7 @@ class Stream(StreamBase):
             self._queue.catch_up()
         self.cursors.let_finish(consumer)
 
+    @override
     def settle(self, entry: QueueEntry) -> None:
         """Handle an acknowledged or rejected delivery."""
         progress = None if entry.consumer is None else entry.consumer.progress
@@ -450,12 +453,14 @@ class Stream(StreamBase):
             self._schedule_upkeep()
         self._queue.wake()
 
+    @override
     def requeue(self, entries: list[QueueEntry]) -> None:
         """Handle requeued deliveries."""
         for entry in entries:
             self.cursors.requeue(entry)
         self._queue.wake()
 
+    @override
     def deliver(self) -> bool:
         """Run a delivery pass, and return whether work remains for the next turn."""
         queue = self._queue
@@ -602,6 +607,7 @@ class Stream(StreamBase):
         """
         self.schedule_at(float(int(self._queue.context.now + delay_s) + 1))
 
+    @override
     def step(self, budget: Budget) -> bool:
         """Perform the upkeep: save the checkpoint, apply the retention limits and free buffers."""
         queue = self._queue

@@ -3,8 +3,6 @@
 Source: W3C Trace Context, section 3.2.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 

@@ -6,8 +6,6 @@ Entries carry no mark, so a message is still followed after it has been paged ou
     wait --> deliver --> retry --> deliver --> dead_letter
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

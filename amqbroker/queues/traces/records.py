@@ -1,7 +1,5 @@
 """The records from which the I/O layer creates spans. They refer to no object of the broker."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.message import Message
@@ -25,7 +23,7 @@ FAILED: Final = "failed"
 # The node has stopped following the message before the stage ended.
 UNKNOWN: Final = "unknown"
 
-Details = dict[str, str | int | bool | list[str]]
+type Details = dict[str, str | int | bool | list[str]]
 
 
 @final

@@ -7,9 +7,7 @@ The results are only a cache: an entry stays paged out until it is due. Whatever
 because of the size limit or any error, is left to the ready list (queues/paging/page_in.py).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -61,6 +59,7 @@ class Preloader(Job):
         if not self._is_walking:
             self.schedule_at(self._queue.context.now + float(max(sleep_ms - LEAD_MS, 0)) / 1000)
 
+    @override
     def step(self, budget: Budget) -> bool:
         context, first = self._queue.context, self._by_due_time.first()
         system_ms = context.system_ms()
@@ -147,9 +146,11 @@ class BlockRead(ReadHandler):
         self._segment = segment
         self.entries: list[QueueEntry] = []
 
+    @override
     def should_retry(self, request: ReadRequest) -> bool:
         return False
 
+    @override
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
     ) -> None:

@@ -4,8 +4,6 @@ auth/backends.py describes all steps of a login, and auth/decisions.py the permi
 need a request.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final

@@ -7,8 +7,6 @@ timeout is a failure, which denies access and is not cached.
 Source: RabbitMQ's `rabbit_auth_backend_http`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -16,7 +14,7 @@ import os
 import socket
 from collections.abc import Iterator
 from functools import partial
-from typing import Final, final
+from typing import Final, final, override
 from urllib.parse import urlencode, urlsplit
 
 import aiohttp
@@ -73,13 +71,16 @@ class HttpBackend(Authenticator):
         self._allows_empty_passwords = allows_empty_passwords
         self._checks_topics = checks_topics
 
+    @override
     def handles(self, credentials: Credentials) -> bool:
         return bool(credentials.user)
 
+    @override
     def cached_user(self, credentials: Credentials) -> User | None:
         decision = self._cache.cached(self._cache.key_of(login_query(credentials)))
         return None if decision is None else self._user(credentials, decision)
 
+    @override
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
         # An LDAP directory behind the service would treat an empty password as an anonymous bind,
         # which succeeds. Libraries written in C see only the part before the first NUL.
@@ -100,9 +101,11 @@ class HttpBackend(Authenticator):
         check = PasswordCheck(connection_id, None, credentials.password, request)
         return check
 
+    @override
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
         return check.user
 
+    @override
     def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
         return HttpGrants(self._cache, name, tags, encoded, self._checks_topics)
 
@@ -120,6 +123,7 @@ class _ServiceResolver(AbstractResolver):
     def __init__(self, resolver: Resolver) -> None:
         self._resolver = resolver
 
+    @override
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
@@ -135,6 +139,7 @@ class _ServiceResolver(AbstractResolver):
             for address in await self._resolver.resolve_again(host, LOOKUP_WAIT_S)
         ]
 
+    @override
     async def close(self) -> None:
         pass
 

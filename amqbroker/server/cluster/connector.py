@@ -1,7 +1,5 @@
 """Opens TCP connections to other nodes, and explains why a connection has failed."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

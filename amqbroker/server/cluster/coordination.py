@@ -8,8 +8,6 @@ ZooKeeper were unreachable until an operator runs `renew_cluster`.
 Each failure is logged once, and so is the recovery from it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

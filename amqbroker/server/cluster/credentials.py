@@ -1,7 +1,5 @@
 """Loads the secrets and certificates with which a node connects to its peers and to ZooKeeper."""
 
-from __future__ import annotations
-
 import ssl
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Watches each ZooKeeper server, because an ensemble hides a dead one until the next stops."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from typing import Final, final

@@ -16,8 +16,6 @@ and would blame the secret instead of naming the release to install.
 A connection with the id `probe` is no peer. It receives one more line, and is closed (probe.py).
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

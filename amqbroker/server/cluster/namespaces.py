@@ -4,8 +4,6 @@ A copy has the original's certificates and node ids. Its settings name the origi
 until the chart is rendered again, and its own ZooKeeper still lists the original's brokers.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

@@ -1,7 +1,5 @@
 """Asks the process at a cluster address who it is, without joining it as a peer."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

@@ -5,8 +5,6 @@ not safe for the commands that give up a node's data. They have two more sources
 node's address (probe.py), and the node's session in ZooKeeper.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection, Iterator

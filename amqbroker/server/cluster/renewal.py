@@ -4,8 +4,6 @@ A renewal makes this node's definitions those of the cluster. That loses nothing
 serving, or if no other node has newer ones.
 """
 
-from __future__ import annotations
-
 from amqbroker.cluster.membership.register import Bypasses, Member, Register, decode_bypasses
 from amqbroker.server.cluster.probe import NodeReport, Probe
 

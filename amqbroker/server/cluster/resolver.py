@@ -4,8 +4,6 @@ A caller gets a name's last good addresses at once, and starts a lookup for the 
 the first use of a name waits, and its lookup continues if the caller gives up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from _thread import start_new_thread

@@ -5,8 +5,6 @@ cluster. The restored node replaces it with a register, which takes over the lis
 nodes. Each of those moves its data aside when it reads that register, and joins as an empty node.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import NamedTuple

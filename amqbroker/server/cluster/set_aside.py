@@ -4,8 +4,6 @@ The copy is a backup in a subdirectory of the data directory, where files can be
 operator starts a single broker on it to retrieve the messages, and then deletes it.
 """
 
-from __future__ import annotations
-
 import logging
 import shutil
 import time

@@ -4,8 +4,6 @@ A frozen host looks like a slow one until it answers. A query therefore fails at
 and is repeated in the background with a long one. A late answer extends the next queries' timeouts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress

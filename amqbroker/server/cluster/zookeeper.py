@@ -12,8 +12,6 @@ Each session also has an ephemeral znode beside the register, `NAME@NODE_ID@NUMB
 recovery commands read these, to tell an unreachable node from a stopped one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random
@@ -21,7 +19,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, override
 
 from kazoo.exceptions import (
     AuthFailedError,
@@ -151,10 +149,12 @@ class ZooKeeper(Coordinator):
         self._compared: dict[Server, ServerState] = {}
         self._split = ""
 
+    @override
     async def open(self) -> None:
         """Allow requests. The first request opens the connection."""
         self._is_open = True
 
+    @override
     async def read(self) -> VersionedValue | None:
         """Read the latest value, after syncing the connected server with the ZooKeeper leader."""
 
@@ -188,6 +188,7 @@ class ZooKeeper(Coordinator):
         await self._restrict_acl_if_needed()
         return found
 
+    @override
     async def write(self, data: bytes, version: int) -> bool:
         if not await self._write(data, version):
             return False
@@ -195,6 +196,7 @@ class ZooKeeper(Coordinator):
         await self._restrict_acl_if_needed()
         return True
 
+    @override
     async def amend(self, data: bytes, version: int) -> bool:
         """Write in the session of the last read, which would not have survived a loss of data."""
         session = self._session
@@ -219,6 +221,7 @@ class ZooKeeper(Coordinator):
             raise (self._access_error() if version > 1 else self._create_error()) from None
         return True
 
+    @override
     def announce(self, node: str, *, has_cluster: bool) -> None:
         self._node, self._has_cluster = node, has_cluster
 
@@ -231,6 +234,7 @@ class ZooKeeper(Coordinator):
             path, acl = f"{self._path}@{self._node}@", self._settings.acl
             session.client.create_async(path, b"", acl, ephemeral=True, sequence=True)
 
+    @override
     async def present_nodes(self) -> set[str]:
 
         async def list_siblings(session: Session) -> list[str]:
@@ -244,6 +248,7 @@ class ZooKeeper(Coordinator):
             return set()
         return {path.split("@")[1] for path in paths if path.startswith(f"{self._path}@")}
 
+    @override
     async def close(self) -> None:
         self._is_open = False
         self._attempts.abort()
@@ -254,6 +259,7 @@ class ZooKeeper(Coordinator):
 
     # The ensemble.
 
+    @override
     async def survey(self) -> Survey:
         states = await self._ask_servers()
         serving = {server: state for server, state in states.items() if not state.error}
@@ -263,6 +269,7 @@ class ZooKeeper(Coordinator):
             await self._compare(serving)
         return Survey(tuple(states.values()), self._split)
 
+    @override
     async def check_creation(self) -> None:
         if len(self._hosts) == 1 and len(await self._servers()) == 1:
             return

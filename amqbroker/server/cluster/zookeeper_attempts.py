@@ -4,8 +4,6 @@ A busy JVM can take seconds for a TLS handshake, but a frozen one must not delay
 caller therefore soon moves on to the next server, while the earlier attempts continue.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import final
 

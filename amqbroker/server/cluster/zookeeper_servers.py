@@ -5,15 +5,13 @@ answer does not identify an ensemble, and two addresses may lead to one server. 
 therefore compared by the history of a znode.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, override
 
 from kazoo.exceptions import KazooException
 
@@ -24,7 +22,7 @@ TIMEOUT_S: Final = 3.0
 ANSWER_BYTES_MAX: Final = 16_384
 _ROLE: Final = re.compile(rb"^Mode: (leader|follower|observer|standalone)\s", re.MULTILINE)
 
-ContextSource = Callable[[], ssl.SSLContext] | None
+type ContextSource = Callable[[], ssl.SSLContext] | None
 
 
 class Server(NamedTuple):
@@ -34,6 +32,7 @@ class Server(NamedTuple):
     address: str
     port: int
 
+    @override
     def __str__(self) -> str:
         return str(Listener(self.host, self.port))
 

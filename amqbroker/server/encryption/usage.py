@@ -1,7 +1,5 @@
 """Finds the encryption keys that a running broker still needs."""
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.store.encryption.keyring import key_id_in
 

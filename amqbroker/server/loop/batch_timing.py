@@ -31,8 +31,6 @@ event loop has nothing else to do, and writing the batch there saves the switche
 same holds for a client whose only channel waits for a commit or a change of definitions.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

@@ -1,7 +1,5 @@
 """Spreads the cleanup of many closed sockets over several iterations of the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, final
 

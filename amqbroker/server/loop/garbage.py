@@ -9,8 +9,6 @@ A frozen cycle that nothing breaks is freed only by a full collection. That is t
 memory that the broker's own accounting cannot explain.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Runs a node's checks of passwords and tokens, in threads or with a login back end."""
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, Final, final
 

@@ -6,8 +6,6 @@ each. A timer notices the pauses between turns, because it then fires late. It c
 pause that is longer than its interval, and a sample of the shorter ones.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Carries out a node's reads of segments, from the page cache or in threads."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, final

@@ -4,8 +4,6 @@ Before version 4.14, anyio accepts only functions that return a native coroutine
 by mypyc do not, so this module wraps them in a native coroutine. It must itself stay interpreted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from anyio.abc import TaskGroup

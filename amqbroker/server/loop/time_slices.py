@@ -8,8 +8,6 @@ each rejected item. The broker's state changes between slices, so iterate over a
 The pure layers have no clock, and use runtime/scheduler.py instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Generator, Iterable, Iterator
 from contextlib import nullcontext

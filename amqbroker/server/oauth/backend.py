@@ -5,10 +5,8 @@ event loop. Only a refused token goes through a `PasswordCheck`, which first ask
 new keys if the token's key is unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import final
+from typing import final, override
 
 from amqbroker.auth.backends import Authenticator
 from amqbroker.auth.grants import Grants
@@ -36,18 +34,22 @@ class TokenAuthenticator(Authenticator):
         self._provider = provider
         self._wall_ms = wall_ms
 
+    @override
     def handles(self, credentials: Credentials) -> bool:
         return is_token(credentials.password)
 
+    @override
     def reload(self) -> None:
         self._provider.request_refresh()
 
+    @override
     def cached_user(self, credentials: Credentials) -> User | None:
         try:
             return self._verify(credentials.password)
         except TokenError:
             return None
 
+    @override
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
         async def request() -> User | None:
             try:
@@ -59,12 +61,15 @@ class TokenAuthenticator(Authenticator):
         check = PasswordCheck(connection_id, None, credentials.password, request)
         return check
 
+    @override
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
         return check.user
 
+    @override
     def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
         return ScopeGrants(encoded.split())
 
+    @override
     def browser_endpoints(self) -> ProviderEndpoints | None:
         return self._provider.endpoints
 

@@ -6,8 +6,6 @@ aiohttp's `trust_env` would use HTTPS_PROXY without trying a direct connection. 
 then fail on a machine whose proxy cannot reach a provider inside the company.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads signing keys from the files in `auth.oauth.jwks_file` and `auth.oauth.signing_keys`."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import Final

@@ -6,8 +6,6 @@ a forger could use a public key as an HMAC secret. Keys or key URLs inside a tok
 Source: RFC 7515, RFC 7517 and RFC 8725.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, final

@@ -7,8 +7,6 @@ of keys are read again every few seconds.
 Source: OpenID Connect Discovery 1.0.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Enables token authentication at startup."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

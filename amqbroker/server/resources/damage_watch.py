@@ -1,7 +1,5 @@
 """The handling of disk damage that needs files other than the journal's and the segments."""
 
-from __future__ import annotations
-
 import logging
 from typing import final
 

@@ -4,8 +4,6 @@ The journal fails if it cannot open its next file. Refused clients tend to retry
 large numbers, so refusals are logged at most once per second, with a count.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import resource

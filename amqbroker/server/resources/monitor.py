@@ -7,8 +7,6 @@ A cgroup limit that is lower than the physical memory is used as the total memor
 RabbitMQ's `vm_memory_monitor` and `rabbit_disk_monitor`; cgroups(7).
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

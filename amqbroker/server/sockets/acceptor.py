@@ -8,8 +8,6 @@ asyncio's servers also accept only one connection per iteration. If a plain list
 long, it is therefore emptied here too. arrivals.py chooses the order of the handshakes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -6,12 +6,10 @@ a departure, the newest sockets therefore go first. The oldest still gets one st
 because a client without a timeout never becomes new again.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple, final
+from typing import Final, NamedTuple, final, override
 
 from amqbroker.server.sockets.pacing import Rounds
 from amqbroker.server.sockets.tcp_info import has_hung_up
@@ -48,6 +46,7 @@ class Arrivals(Rounds):
         while self.waiting:
             self.waiting.pop().socket.close()
 
+    @override
     def _run_round(self) -> None:
         waiting, starts, departures = self.waiting, 0, 0
         # Otherwise even a departed client is read, so that the log explains a wrong protocol.

@@ -1,7 +1,5 @@
 """Spares every turn the check of thousands of paused publishers that wait for the same alarm."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.server.sockets.pacing import CALLS_PER_ROUND

@@ -6,8 +6,6 @@ after the process has stalled, uvloop closes the socket without calling `connect
 protocol would stay registered, and its next write would raise RuntimeError.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Lets one configuration listen on all addresses, whether or not the kernel has IPv6."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 

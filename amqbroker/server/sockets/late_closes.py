@@ -4,8 +4,6 @@ They have left their queues, so nothing could repeat them. The connection.close 
 because pika discards the deliveries that it reads together with a close.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.server.loop.runner import Runner

@@ -4,12 +4,10 @@ Closing a socket with unread input resets the connection. The client would then 
 not read yet, such as close-ok or the broker's reason for closing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.server.sockets.tcp_info import bytes_acknowledged
 
@@ -82,22 +80,27 @@ class Linger(asyncio.BufferedProtocol):
 
     # Callbacks from the event loop.
 
+    @override
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the shared read buffer."""
         return self._buffer
 
+    @override
     def buffer_updated(self, nbytes: int) -> None:
         """Discard the input and note that the client is still active."""
         self._is_client_active = True
 
+    @override
     def pause_writing(self) -> None:
         self._connection.pause_writing()
 
+    @override
     def resume_writing(self) -> None:
         """Note that the client is still reading, and write the remaining output."""
         self._is_client_active = True
         self._connection.resume_writing()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()
         self._connection.connection_lost(exc)

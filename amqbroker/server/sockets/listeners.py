@@ -1,7 +1,5 @@
 """The listening sockets for AMQP clients, with and without TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -23,7 +21,7 @@ from amqbroker.server.tls.loaded import Certificates
 # The listen backlog: large enough for a thousand clients that reconnect at once.
 BACKLOG: Final = 4096
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 
 
 class StartError(Exception):

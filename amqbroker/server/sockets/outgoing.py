@@ -6,15 +6,13 @@ whose author is not an administrator, the host is resolved first and each addres
 check.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os
 import socket
 import ssl
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast, final
+from typing import TYPE_CHECKING, Final, cast, final, override
 
 import anyio
 import anyio.to_thread
@@ -206,12 +204,15 @@ class LinkSocket(asyncio.BufferedProtocol):
 
     # Callbacks from the event loop.
 
+    @override
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
 
+    @override
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._runner.read_buffer
 
+    @override
     def buffer_updated(self, nbytes: int) -> None:
         runner, connection = self._runner, self._connection
         runner.node.broker.now = runner.now
@@ -225,15 +226,18 @@ class LinkSocket(asyncio.BufferedProtocol):
             self.transport.pause_reading()
         runner.end_turn()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         if self.transport is not None:
             self.transport = None
             self._connection.on_lost("" if exc is None else describe_error(exc))
             self._runner.end_turn()
 
+    @override
     def pause_writing(self) -> None:
         self._is_writable = False
 
+    @override
     def resume_writing(self) -> None:
         self._is_writable = True
         self._continue()

@@ -4,11 +4,9 @@ Closing a socket, cleaning up after it or writing to it takes tens of microsecon
 balancer restarts, or a message fans out to every client, all sockets need this at once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Final, final
+from typing import Final, final, override
 
 # The number of calls in one iteration.
 CALLS_PER_ROUND: Final = 128
@@ -60,6 +58,7 @@ class PacedCalls(Rounds):
         self._waiting.append(call)
         self._schedule()
 
+    @override
     def _run_round(self) -> None:
         self._used = 0
         try:
@@ -97,6 +96,7 @@ class PacedScan(Rounds):
         self._is_requested = True
         self._schedule()
 
+    @override
     def _run_round(self) -> None:
         if not self._remaining:
             self._is_requested = False

@@ -19,8 +19,6 @@ watched for a hangup, as it would be by the event loop.
 Sockets are parked only on Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

@@ -5,8 +5,6 @@ which a class compiled by mypyc cannot do. An interpreted subclass of `Connectio
 all of its methods, so this class only exposes the callbacks of a connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final, final
 

@@ -8,8 +8,6 @@ by type instead of over the bytes received. Import this module only after
 Source: HAProxy's `doc/proxy-protocol.txt`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

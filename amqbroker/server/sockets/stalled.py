@@ -4,8 +4,6 @@ After `limits.send_timeout_s` such a client is disconnected, even if it still se
 its unacknowledged messages are requeued.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 import anyio

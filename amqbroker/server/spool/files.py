@@ -5,8 +5,6 @@ closed, which deletes it, when no `Extent` refers to it any more. Each file has 
 exists only in memory. That keeps plaintext off the disk, and detects corruption.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

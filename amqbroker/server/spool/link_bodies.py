@@ -1,7 +1,5 @@
 """Moves the large bodies in the windows of links to backlogs, until they must be sent."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from amqbroker.server.spool.backlog import Backlog

@@ -1,7 +1,5 @@
 """Chooses the backlogs that are moved to disk, and runs their file I/O in worker threads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -5,8 +5,6 @@ setting. An expired certificate is not a configuration error: the broker starts 
 because some clients accept it and the others report the problem themselves.
 """
 
-from __future__ import annotations
-
 import ssl
 from typing import Final
 

@@ -1,11 +1,9 @@
 """Limits the length of a client's certificate chain, for which `ssl` has no option."""
 
-from __future__ import annotations
-
 import ssl
 from collections import OrderedDict
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any, Final, override
 
 # The size of OpenSSL's cache of sessions that clients can resume.
 SESSIONS_MAX: Final = 20_480
@@ -22,6 +20,7 @@ def limit_chains(context: ssl.SSLContext, intermediates_max: int, *, needs_issue
     accepted: OrderedDict[bytes, None] = OrderedDict()
 
     class Connection(ssl.SSLObject):
+        @override
         def do_handshake(self) -> None:
             super().do_handshake()
             certificate = self.getpeercert(binary_form=True)

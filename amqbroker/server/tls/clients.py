@@ -1,7 +1,5 @@
 """Creates the context of every TLS client. The CLI imports this module, so it must stay light."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Watches a node's certificate files: loads renewed ones, and publishes when the loaded expire."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

@@ -5,14 +5,12 @@ recorder then stops tracing messages. The SDK's `BatchSpanProcessor` would inste
 spans, only to discard them.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
 import time
 from contextlib import suppress
-from typing import Any, Final, final
+from typing import Any, Final, final, override
 
 import anyio
 import anyio.to_thread
@@ -48,6 +46,7 @@ class _LatestMessage(logging.Handler):
 
     text = ""
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         self.text = record.getMessage()
 
@@ -56,6 +55,7 @@ class _LatestMessage(logging.Handler):
 class _TlsAdapter(HTTPAdapter):
     """Uses the broker's TLS context, with the CAs that the SDK's variables name."""
 
+    @override
     def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
         ca_file = next(filter(None, map(os.environ.get, CA_VARIABLES)), "")
         context = client_context(trusts_system=not ca_file)

@@ -1,7 +1,5 @@
 """Enables the export of traces at startup, without importing OpenTelemetry unless it is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from amqbroker.extras import MissingExtraError, require_extra

@@ -3,8 +3,6 @@
 Source: OpenTelemetry's semantic conventions for messaging spans and for RabbitMQ.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from opentelemetry import trace

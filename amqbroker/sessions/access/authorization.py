@@ -12,10 +12,8 @@ A running consumer never waits, because a pause would expire or overflow message
 delivery after its decision has expired sends a new query, so idle consumers cause no requests.
 """
 
-from __future__ import annotations
-
 from functools import partial
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.auth.decisions import Decision
 from amqbroker.auth.http_grants import HttpGrants
@@ -145,6 +143,7 @@ class Authorization(TimerTarget):
             self._routes_expire_at = expires_at
             self._route_timer = self._client.broker.timers.set(expires_at, self, 0)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Have the next publish and the next delivery checked again."""
         self._route_timer = None
@@ -170,6 +169,7 @@ class ResumeChannelJob(Job):
         self._channel = channel
         self._wait = wait
 
+    @override
     def step(self, budget: Budget) -> bool:
         self._channel.resume(self._wait)
         self._authorization.release_finished()

@@ -1,7 +1,5 @@
 """The state of a connection's login."""
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.auth.sasl import Credentials

@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_access_control`, `rabbit_amqqueue:check_exclusive_access`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth.permissions import CONFIGURE, EXCHANGE, QUEUE, READ, WRITE

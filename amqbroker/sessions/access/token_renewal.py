@@ -11,8 +11,6 @@ the forwarded commands, so it arrives before any later command. A proxy does not
 Source: RabbitMQ's `rabbit_reader` (`connection.update_secret`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth.logins import PasswordCheck

@@ -5,8 +5,6 @@ these records say (queues/replication/consumer_records.py). The cluster's tick u
 an acknowledgement costs nothing more.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from amqbroker.queues.consumers import ConsumerRecord

@@ -4,8 +4,6 @@ This happens when the queue is deleted or a consumer timeout expires. If the cli
 caused the cancellation, the reply to that command is sent first, as in RabbitMQ.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, final
 
 from amqbroker.wire.writer import encode_cancel

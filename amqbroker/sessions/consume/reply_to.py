@@ -11,8 +11,6 @@ Source: RabbitMQ's `rabbit_direct_reply_to`, `rabbit_exchange` (`route`), `rabbi
 (`override_reply_to`, `deliver_reply`).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.names import REPLY_PREFIX

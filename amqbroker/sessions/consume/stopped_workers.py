@@ -6,8 +6,6 @@ unrecoverable error, so a task gets only a few free returns, and a delivery limi
 loop.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.queues.entry import QueueEntry

@@ -7,9 +7,7 @@ delay its confirm or commit, and many clients apply a timeout only while they kn
 Such a connection is still read, because its consumers free up space.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
@@ -92,6 +90,7 @@ class Notices(Job):
         self._unblocked = unblocked[::-1]
         self.run(self._broker.budget.share())
 
+    @override
     def step(self, budget: Budget) -> bool:
         broker = self._broker
         reason = broker.alarms.reply_delay_reason()
@@ -165,6 +164,7 @@ class AlarmNotifier(TimerTarget):
             self._check_clients()
             self._set_timer(broker.now + CHECK_INTERVAL_S)
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Check for overdue replies, and rearm the timer while an alarm or a blocked client
         remains.

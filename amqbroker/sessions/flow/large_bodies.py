@@ -18,9 +18,7 @@ therefore comes with *credit*, the bytes that the connection may publish during 
 messages in transit still sustain the alarm, one more connection at a time gets credit.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.errors import RESOURCE_ERROR, ConnectionException
 from amqbroker.message import HUGE_BODY_BYTES, Message
@@ -323,6 +321,7 @@ class LargeBodies(TimerTarget):
                 _resume(client, CREDIT_FACTOR * upload.reserved)
                 return
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Disconnect the stalled senders for whom others wait."""
         self._timer = None

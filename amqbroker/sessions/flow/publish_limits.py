@@ -4,9 +4,7 @@ Their input is buffered in the meantime (read_ahead.py). Throttled connections r
 order: one that has just published moves to the back of the list.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -73,6 +71,7 @@ class ThrottleTimer(TimerTarget):
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Resume the publishers that are below their limits again."""
         broker = self._broker

@@ -25,11 +25,9 @@ Consumer timeouts use `PendingCommands.next_command_arrived_at`, the arrival tim
 command, so a buffered ack counts from when it arrived.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -340,6 +338,7 @@ class ReadAhead(TimerTarget):
                 attempts + 1 if before == (self.size, len(client.pending_commands.commands)) else 0
             )
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         """Retry input that was waiting for the disk or other nodes. Close the buffer if it is
         idle.
@@ -464,6 +463,7 @@ class ReadAheadJob(Job):
         super().__init__(client.broker.scheduler.commands)
         self._client = client
 
+    @override
     def step(self, budget: Budget) -> bool:
         return self._client.read_ahead is not None and self._client.read_ahead.execute(budget)
 

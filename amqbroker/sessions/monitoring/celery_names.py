@@ -4,8 +4,6 @@ A worker receives its tasks on the connection on which it consumes its control q
 may come from other nodes, so the client's node passes the name on to the client's proxies.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from amqbroker.queues.frameworks import worker_name_in

@@ -6,8 +6,6 @@ the name of the administrative command that does the same.
 Source: RabbitMQ's rabbitmq_event_exchange plugin.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from amqbroker.core.events.audit import MANAGEMENT, Actor, Event, is_permanent, queue_event

@@ -8,8 +8,6 @@ broker events, while only administrators may read them.
 Source: RabbitMQ's `rabbit_trace`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.definitions.encoding import encode_short_string

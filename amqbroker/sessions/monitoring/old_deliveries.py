@@ -4,8 +4,6 @@ A Celery worker may hold any number of countdowns, and reading an `eta` takes mi
 sampling pass therefore examines a limited number of deliveries, and the next continues from there.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

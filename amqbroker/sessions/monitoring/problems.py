@@ -3,8 +3,6 @@
 In a cluster, the node that detects a problem records it, even if it has only a proxy of the client.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ does not delay clients. A pass skips the queues that have not changed (queues/st
 It visits the unacknowledged messages of a holder in slices, because a channel may have millions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, final
 

@@ -5,10 +5,8 @@ confirm covers all queues. Messages from other connections may overtake it in so
 In a cluster, a large message takes this path with few queues, and waits for disks and peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -58,6 +56,7 @@ class FanOut(Job):
     def is_refused(self) -> bool:
         return self._position == REFUSED
 
+    @override
     def step(self, budget: Budget) -> bool:
         """Enqueue the message in the next queues."""
         broker = self._channel.client.broker

@@ -9,8 +9,6 @@ The other channels of the connection are ordinary publishers. Many applications 
 on one connection, and their jobs would otherwise not be deduplicated once they are prefetched.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from mypy_extensions import i64

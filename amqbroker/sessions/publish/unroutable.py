@@ -1,7 +1,5 @@
 """Returns or drops a message that no queue takes."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core import client_problems

@@ -11,9 +11,7 @@ A command takes effect whether or not its barrier is reached, so the reply waits
 time, and not at all for a node whose connection is lost.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 from pamqp.base import Frame
@@ -72,6 +70,7 @@ class Barrier(TimerTarget):
         if self._awaited == 0:
             self.end()
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         self._timer = None
         self.end()
@@ -129,6 +128,7 @@ class CommandBarrier(Barrier):
         self._reply = reply
         channel.suspend(wait)
 
+    @override
     def on_end(self) -> None:
         channel, wait = self._channel, self._wait
         if channel.wait is not wait:

@@ -9,9 +9,7 @@ but in a cluster they may be deferred behind a command that runs on another node
 long, deferred publishes outlive the connection, as they do after a disconnect (flow/read_ahead.py).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, final, override
 
 from mypy_extensions import i64
 from pamqp.base import Frame
@@ -39,6 +37,7 @@ class CloseBarrier(Barrier):
         self.number = number
         self.frames: list[Frame] = []
 
+    @override
     def on_end(self) -> None:
         self._closes.on_barrier_end(self)
 
@@ -51,9 +50,11 @@ class SettlingClose(SettlementWait):
         super().__init__(channel)
         self._barrier = barrier
 
+    @override
     def has_given_up(self) -> bool:
         return self._barrier.has_ended
 
+    @override
     def finish(self) -> None:
         self._barrier.on_answer()
 
@@ -74,6 +75,7 @@ class EarlierCommands(Barrier):
                 self.expect()
                 channel.defer(LastCommand(channel, self))
 
+    @override
     def on_timer(self, kind: int, now: float) -> None:
         client = self._client
         if has_deferred_publishes(client) and not client.proxy_for:
@@ -90,6 +92,7 @@ class EarlierCommands(Barrier):
         )
         super().on_timer(kind, now)
 
+    @override
     def on_end(self) -> None:
         self.ended.notify()
 

@@ -5,8 +5,6 @@ in on that node, so the proxy has no handshake, heartbeats or frame size limit, 
 towards connection limits.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64

@@ -11,9 +11,7 @@ also when they are resent after a failure, and only a serving leader accepts it.
 as long as the queue can have a leader, and a close for a limited time (barriers.py).
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.sessions.transactions.buffer import ACCEPTED
@@ -45,6 +43,7 @@ class SettlementWait(Committer):
             cluster.check_commit(self, parts)
         return bool(parts)
 
+    @override
     def on_verdict(self, verdict: int) -> None:
         """End the wait, or ask again if a leader has changed or was unreachable."""
         if verdict == ACCEPTED or self.has_given_up() or not self.ask_leaders():

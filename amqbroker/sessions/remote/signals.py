@@ -4,8 +4,6 @@ They must stay in order with the session's frames, so each is encoded as an AMQP
 other use in its direction.
 """
 
-from __future__ import annotations
-
 from pamqp.base import Frame
 
 from amqbroker.wire import methods as m

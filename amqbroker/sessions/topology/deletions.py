@@ -5,8 +5,6 @@ A command is checked once, before its job starts. It is repeated when the job
 closes.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

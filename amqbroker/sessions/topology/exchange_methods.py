@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_channel` (exchange methods), `rabbit_exchange`, `rabbit_binding`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, cast
 
 from pamqp.base import Frame

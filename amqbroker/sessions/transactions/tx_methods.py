@@ -19,9 +19,7 @@ Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) differs: 
 settlements even if a queue rejects a message.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 from pamqp.base import Frame
@@ -105,10 +103,12 @@ class SettlingCommit(SettlementWait):
         self._channel = channel
         self.wait = Wait(is_commit=True)
 
+    @override
     def has_given_up(self) -> bool:
         """Return whether the channel has closed."""
         return self._channel.wait is not self.wait
 
+    @override
     def finish(self) -> None:
         """Execute tx.commit again, which now has nothing left to apply."""
         if not self.has_given_up():

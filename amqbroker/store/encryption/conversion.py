@@ -5,12 +5,10 @@ Encryption changes the size of every block, so the sizes in SEGMENT records are 
 leftovers are omitted: torn writes, unreferenced segments, and data beyond a segment's valid part.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator
-from typing import NoReturn, final
+from typing import NoReturn, final, override
 
 from amqbroker.errors import DiskError
 from amqbroker.store.directory import read_directory
@@ -59,9 +57,11 @@ class _SegmentRecords(RecordVisitor):
         self.records: list[SegmentRecord] = []
         self.offsets: list[int] = []
 
+    @override
     def on_segment(self, record: SegmentRecord) -> None:
         self.records.append(record)
 
+    @override
     def on_segment_offset(self, offset: int) -> None:
         self.offsets.append(offset)
 

@@ -9,8 +9,6 @@ After an interruption, `settle` deletes the copies or repeats step 3, depending 
 steps 1 and 2 need free space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Determines the keys that a data directory needs from the headers of its files."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from amqbroker.errors import DiskError

@@ -12,8 +12,6 @@ This module is pure. The cipher and the random bytes come from server/encryption
 The format is specified in docs/internals/formats/encryption.md.
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Final, Protocol, final
 

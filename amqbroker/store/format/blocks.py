@@ -1,7 +1,5 @@
 """Iteration over the blocks of a journal file or snapshot, skipping damaged regions."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import read_i32_be, read_i64_be

@@ -4,8 +4,6 @@ The `fast` extra installs Intel's ISA-L, which uses dedicated CPU instructions t
 checksum ten times faster.
 """
 
-from __future__ import annotations
-
 try:
     from isal.isal_zlib import crc32
 except ImportError:

@@ -5,8 +5,6 @@ and the headers of its journal files, snapshot and mark carry one flag for each 
 refuses a flag that it does not know, so a new feature needs a new flag but no new version.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 ENCRYPTION: Final = 1

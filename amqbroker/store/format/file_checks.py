@@ -4,9 +4,7 @@ The checks neither decode nor decrypt records, and keep no data, so a block may 
 stop at the first problem.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from librt.strings import read_i32_be
 from mypy_extensions import i64
@@ -59,6 +57,7 @@ class MarkCheck(FileCheck):
     def __init__(self) -> None:
         super().__init__(MARK_NAME)
 
+    @override
     def check(self, data: bytes, length: i64) -> str:
         try:
             self.is_done = len(data) == 2 * FILE_HEADER_BYTES and read_mark(data) is not None
@@ -75,6 +74,7 @@ class TextCheck(FileCheck):
         super().__init__(name)
         self._content = text.encode()
 
+    @override
     def check(self, data: bytes, length: i64) -> str:
         self.is_done = data.strip() == self._content
         return "" if self.is_done else _describe_small_file(data)
@@ -106,9 +106,11 @@ class BlockFileCheck(FileCheck):
         self._crc = 0
         self._expected_crc: i64 = 0
 
+    @override
     def next_length(self, length_max: i64) -> i64:
         return min(length_max, self.size - self.offset + (1 if self._is_final else 0))
 
+    @override
     def check(self, data: bytes, length: i64) -> str:
         end: i64 = self.offset + len(data)
         if end < min(self.offset + length, self.size):

@@ -1,7 +1,5 @@
 """The parameters with which a node writes new files."""
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.store.encryption.keyring import FileCipher, Keyring

@@ -8,8 +8,6 @@ the number of the last journal file, and the second the number of the oldest. Th
 holds the block's sequence number, whose highest byte is free for the directory's feature flags.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be

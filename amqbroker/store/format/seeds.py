@@ -5,8 +5,6 @@ but that block might be an imitation in a message body. Each start therefore sav
 existing journal files and its own, as a series of file headers with the magic "AMQBSEED".
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.store.encryption.keyring import KEY_ID_BYTES, Keyring

@@ -7,8 +7,6 @@ of a segment is recorded in the journal, not in the file (see store/segments/bac
 beyond it belong to a write that was never confirmed.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final, final
 

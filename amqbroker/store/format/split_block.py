@@ -5,8 +5,6 @@ start of the block's own buffer, and the little that precedes it is kept apart. 
 always the end of its block.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from io import BytesIO
 from typing import Final, final

@@ -1,7 +1,5 @@
 """Non-blocking reads from the page cache, for use on the event loop."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Callable

@@ -5,8 +5,6 @@ file is therefore unlinked while it is open, and another thread closes it. Its n
 once, so the order and the durability of deletions are those of a plain unlink.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from threading import Semaphore, Thread

@@ -12,8 +12,6 @@ evidence comes from outside:
 A start that finds evidence leaves it in place until its first batch has stored the consequences.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -4,8 +4,6 @@ The new files are staged in a subdirectory, and one rename commits the swap. Aft
 the next process that locks the directory finishes it. All functions need that lock.
 """
 
-from __future__ import annotations
-
 import shutil
 import time
 from pathlib import Path

@@ -5,8 +5,6 @@ bypasses it with O_DIRECT. macOS has F_NOCACHE, which adds nothing to the cache 
 pages that are in it. On a file system that supports neither, the reads are ordinary ones.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import mmap

@@ -10,8 +10,6 @@ Disk latency can be measured accurately only on the event loop. The thread's tim
 for the GIL, which takes long when the loop is busy, so one fast sync is enough for a new attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable
@@ -25,7 +23,7 @@ from anyio import to_thread
 from amqbroker.store.journal.batch import SMALL_BATCH_BYTES, Batch
 
 # Completion callback for a batch. It receives the error, or None on success.
-WriteCallback = Callable[[Exception | None], object]
+type WriteCallback = Callable[[Exception | None], object]
 
 # Small batches are written on the event loop while their average write time is below this limit.
 FAST_WRITE_S: Final = 0.0005

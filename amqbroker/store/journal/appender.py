@@ -9,8 +9,6 @@ So only one unsynced block is written into the padding at a time, and all earlie
 durable. Any other batch truncates the padding and then appends.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

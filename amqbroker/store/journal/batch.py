@@ -1,7 +1,5 @@
 """The unit of work that the journal passes to the I/O layer."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64

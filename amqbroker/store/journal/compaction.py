@@ -4,8 +4,6 @@ Files are deleted oldest first and recovery reads all of them, so a few long-liv
 be allowed to pin every later file.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

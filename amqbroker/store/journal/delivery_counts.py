@@ -11,8 +11,6 @@ pairs of PAGE_INDEXES consecutive indexes, encoded as in a DELIVERIES record. A 
 page without decoding it, and cuts out the ranges of messages that have been settled.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i64_be, write_i64_be

@@ -4,8 +4,6 @@ The same records make up the `definitions` snapshot, which preserves the state o
 files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Final

@@ -4,8 +4,6 @@ All live contents of the journal files, the snapshot and the mark are also in me
 therefore repairs any of these files by replacing all of them (see `Journal.replace_files`).
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -4,8 +4,6 @@ If the disk is full, the batch's records return to the journal as if they had ne
 Entries that were settled in the meantime no longer need to be written.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64, mypyc_attr

@@ -43,8 +43,6 @@ Invariants:
 - Queue ids and indexes are never reused.
 """
 
-from __future__ import annotations
-
 from itertools import takewhile
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Node-local records: definitions that belong to one node, and are never sent to the others."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 

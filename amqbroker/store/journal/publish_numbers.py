@@ -8,14 +8,12 @@ without its message would therefore lose that message. Two rules prevent this:
 - A lower number is written before the record that drops the message, even on a full disk.
 """
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.store.format.records import NUMBERS, BlockWriter
 
 # The last publish number, by queue id and source.
-Numbers = dict[int, dict[int, int]]
+type Numbers = dict[int, dict[int, int]]
 
 
 @final

@@ -9,8 +9,6 @@ batch is durable, the old entries stay live in their files, so a crash cannot lo
 A stream records acknowledgements in a definition instead, which follows the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 
@@ -19,7 +17,7 @@ from amqbroker.store.format.records import SETTLED_RANGES, BlockWriter
 from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.ranges import merged
 
-RangesByQueue = dict[int, list[tuple[int, int]]]
+type RangesByQueue = dict[int, list[tuple[int, int]]]
 
 
 @final

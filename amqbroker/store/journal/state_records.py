@@ -12,8 +12,6 @@ Horizons (queues/replication/horizon.py) go out of date with every run, even one
 nothing. A start therefore takes them out of the records, and deletes them with its first stamp.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

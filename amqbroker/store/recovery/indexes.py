@@ -10,8 +10,6 @@ However, the journal may still reference a dead segment when a new one covers it
 segments are rare, so they move from the sorted list to a second list that is searched linearly.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from librt.strings import BytesWriter, read_i64_le, write_i64_le

@@ -16,10 +16,8 @@ how a crash leaves it. Otherwise it points to a faulty disk and is a problem.
 An encrypted directory can be inspected without its keys. Only its checksums are verified then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Final, final
+from typing import Final, final, override
 
 from librt.strings import read_i64_be
 from mypy_extensions import i64
@@ -199,41 +197,53 @@ class _RecordCounter(RecordVisitor):
         self.messages = 0
         self.has_end = False
 
+    @override
     def on_message(self, queue_id: i64, index: i64, record_at: i64, message_at: i64) -> None:
         self.records += 1
         self.messages += 1
 
+    @override
     def on_settled(self, queue_id: i64, first: i64, last: i64) -> None:
         self.records += 1
 
+    @override
     def on_redelivered(self, queue_id: i64, first: i64, last: i64) -> None:
         self.records += 1
 
+    @override
     def on_deliveries(self, queue_id: i64, index: i64, deliveries: i64) -> None:
         self.records += 1
 
+    @override
     def on_publish_number(self, queue_id: i64, source: i64, number: i64) -> None:
         self.records += 1
 
+    @override
     def on_define(self, key: bytes, value: bytes) -> None:
         self.records += 1
 
+    @override
     def on_undefine(self, key: bytes) -> None:
         self.records += 1
 
+    @override
     def on_stopped(self) -> None:
         self.records += 1
 
+    @override
     def on_next_index(self, queue_id: i64, index: i64) -> None:
         self.records += 1
 
+    @override
     def on_next_queue(self, queue_id: i64) -> None:
         self.records += 1
 
+    @override
     def on_end(self) -> None:
         self.records += 1
         self.has_end = True
 
+    @override
     def on_segment(self, record: SegmentRecord) -> None:
         self.records += 1
 

@@ -8,8 +8,6 @@ When in doubt, a message is kept. One that was acknowledged, purged or never con
 therefore reappear.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 

@@ -5,8 +5,6 @@ some of the evidence, so it first creates the empty file `needs-repair`. The fil
 the first batch, in which the node deals with the damage, is durable.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Final
 

@@ -5,8 +5,6 @@ deleted incrementally, over several batches. The journal no longer references th
 the next startup removes any remains.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final, final
 

@@ -9,8 +9,6 @@ argument, with the number of hops that the binding may still make, including thi
 Source: RabbitMQ's `rabbit_federation_exchange_link:update_binding`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from amqbroker.exchanges.base import Exchange, Table, binding_identity

@@ -3,8 +3,6 @@
 An object that exists upstream is accepted regardless of its properties, as in RabbitMQ.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT

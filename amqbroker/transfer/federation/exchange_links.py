@@ -13,10 +13,8 @@ it sends only the changes.
 Source: RabbitMQ's `rabbit_federation_exchange_link`.
 """
 
-from __future__ import annotations
-
 import hashlib
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, override
 
 from msgspec.structs import replace
 
@@ -62,9 +60,11 @@ class ExchangeLinkSpec(FederationSpec, frozen=True, kw_only=True):
 
     object_type: ClassVar[str] = EXCHANGE
 
+    @override
     def create_driver(self, broker: Broker) -> LinkDriver:
         return ExchangeLink(broker, self)
 
+    @override
     def is_continued_by(self, successor: LinkSpec) -> bool:
         # A queue with a suffix is temporary: no other settings will ever lead to it again.
         suffix = self.settings.queue_suffix
@@ -132,9 +132,11 @@ class ExchangeLink(LinkDriver):
         self._bindings: UpstreamBindings | None = None
         self._refresh_at = broker.now + REBIND_INTERVAL_S
 
+    @override
     def prepare_destination(self, destination: Peer) -> Script[None]:
         return check_exchange(self._spec.name)
 
+    @override
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         spec = self._spec
         self._check_is_distinct(source)
@@ -158,12 +160,14 @@ class ExchangeLink(LinkDriver):
             is_temporary=bool(spec.settings.queue_suffix),
         )
 
+    @override
     def update_source(self) -> Script[None] | None:
         exchange = self._find_exchange()
         if self._bindings is None or exchange is None or self._bindings.is_current(exchange):
             return None
         return self._bindings.update(exchange)
 
+    @override
     def check_source(self) -> Script[None]:
         # Deleting either exchange removes the link's bindings without notifying the link.
         assert self._bindings is not None
@@ -173,6 +177,7 @@ class ExchangeLink(LinkDriver):
             self._refresh_at = self._broker.now + REBIND_INTERVAL_S
             yield from self._bindings.refresh()
 
+    @override
     def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None] | None:
         if not self._spec.settings.deletes_queue or self._has_successor():
             return None

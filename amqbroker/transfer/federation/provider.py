@@ -1,10 +1,8 @@
 """Derives the federation links of a virtual host from its upstreams and policies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain
-from typing import Final
+from typing import Final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
@@ -29,12 +27,14 @@ class FederationProvider(LinkProvider):
 
     components = (UPSTREAM, UPSTREAM_SET)
 
+    @override
     def check(self, vhost: str, component: str, name: str, value: object) -> list[Uri]:
         if component == UPSTREAM:
             return list(parse_upstream(vhost, name, value).uris)
         parse_upstream_set(name, value)
         return []
 
+    @override
     def links(self, broker: Broker, vhost: VirtualHost) -> Iterator[LinkSpec | None]:
         upstreams = Upstreams(vhost)
         if not upstreams:

@@ -11,9 +11,7 @@ outboxes have no other consumers.
 Source: RabbitMQ's `rabbit_federation_queue` and `rabbit_federation_queue_link`.
 """
 
-from __future__ import annotations
-
-from typing import ClassVar, Final
+from typing import ClassVar, Final, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
@@ -41,6 +39,7 @@ class QueueLinkSpec(FederationSpec, frozen=True, kw_only=True):
 
     object_type: ClassVar[str] = QUEUE
 
+    @override
     def create_driver(self, broker: Broker) -> LinkDriver:
         return QueueLink(broker, self)
 
@@ -51,6 +50,7 @@ class HomeLinkSpec(FederationSpec, frozen=True, kw_only=True):
     object_type: ClassVar[str] = QUEUE
     keeps_address: ClassVar[bool] = True
 
+    @override
     def create_driver(self, broker: Broker) -> LinkDriver:
         return HomeLink(broker, self)
 
@@ -78,6 +78,7 @@ class _LinkToQueue(LinkDriver):
         self._broker = broker
         self._spec = spec
 
+    @override
     def prepare_destination(self, destination: Peer) -> Script[None]:
         yield from check_queue(self._spec.name)
 
@@ -112,6 +113,7 @@ class QueueLink(_LinkToQueue):
 
     follows_demand = True
 
+    @override
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         spec = self._spec
         if not (yield from queue_exists(spec.upstream_name)):
@@ -127,6 +129,7 @@ class QueueLink(_LinkToQueue):
             spec.upstream_name, rewriter, {"x-priority": LINK_PRIORITY}, spec.consumer_tag
         )
 
+    @override
     def wants_messages(self) -> bool:
         queue = self._find_queue()
         if queue is None or queue.ready_count() > 0:
@@ -140,6 +143,7 @@ class QueueLink(_LinkToQueue):
 class HomeLink(_LinkToQueue):
     """The driver of a link from a forwarding queue to the queue's home."""
 
+    @override
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         spec = self._spec
         yield from self._declare_partitions()

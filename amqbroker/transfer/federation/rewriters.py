@@ -7,9 +7,7 @@ Source: RabbitMQ's `rabbit_federation_exchange_link`, `rabbit_federation_queue_l
 `rabbit_federation_link_util`.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.exchanges.federation_upstream import RECEIVED_FROM, may_forward
@@ -43,6 +41,7 @@ class FederationRewriter(Rewriter):
         super().__init__(is_mandatory)
         self._trusts_user_id = trusts_user_id
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         if not self._trusts_user_id and flags_of(delivery.header) & USER_ID != 0:
             delivery.header = without_property(delivery.header, USER_ID)
@@ -57,6 +56,7 @@ class HomeRewriter(FederationRewriter):
         super().__init__(True, trusts_user_id)
         self._link_ids = link_ids
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         delivery.header = self._link_ids.mark_as_federated(delivery.header)
         return super().rewrite(delivery)
@@ -88,6 +88,7 @@ class ExchangeRewriter(FederationRewriter):
         self._max_hops = max_hops
         self._first_hop = _encode_entries(self._new_headers(False, []))
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         header = delivery.header
         if delivery.redelivered or has_entry(header, _RECEIVED_FROM_FIELD):
@@ -126,6 +127,7 @@ class QueueRewriter(FederationRewriter):
         self._cached_address = b""
         self._first_hop = b""
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         header = self._link_ids.mark_as_federated(with_renamed_cc(delivery.header))
         if delivery.redelivered or has_entry(header, _RECEIVED_FROM_FIELD):

@@ -1,7 +1,5 @@
 """The part of a link specification that federated exchanges and queues have in common."""
 
-from __future__ import annotations
-
 from typing import ClassVar, Final, Self
 
 from amqbroker.transfer.federation.upstreams import Settings, Upstream

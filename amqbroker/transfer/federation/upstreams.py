@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_federation_parameters` and `rabbit_federation_upstream`.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Final
 

@@ -11,8 +11,6 @@ Declarations use CONTROL_CHANNEL, so that a refused one does not return the unac
 of MESSAGE_CHANNEL to their queue.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """One end of a link: its current connection, and the attempts to replace a failed one."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, final

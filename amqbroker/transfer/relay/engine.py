@@ -6,8 +6,6 @@ failover, two nodes may briefly run the same link. They are then competing consu
 nothing. The controller also runs the links that save their progress (progress.py).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import islice

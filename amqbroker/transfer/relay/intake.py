@@ -13,8 +13,6 @@ messages that it would have to requeue:
   overtake those that the old consumer still holds.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, final
 

@@ -13,8 +13,6 @@ Input only changes the state of a connection or of the window, and wakes the lin
 made in `step`, which runs at most once per turn.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Final, final

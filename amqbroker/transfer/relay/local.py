@@ -4,8 +4,6 @@ Every message is encoded and parsed once more than necessary. In return, permiss
 limits, fairness, forwarding to other nodes and failover apply to links without any special code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import final
 
@@ -21,7 +19,7 @@ from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 
 # `Node.client_lost`, which takes a connection id, a reason and the time.
-Disconnect = Callable[[int, str, float], None]
+type Disconnect = Callable[[int, str, float], None]
 
 
 @final

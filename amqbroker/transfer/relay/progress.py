@@ -10,8 +10,6 @@ Only the controller can change definitions, so it runs these links. The progress
 link take more than its limit. A position is saved once a second and when the link stops.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, final
 

@@ -1,7 +1,5 @@
 """Describes a message that a link cannot forward, and what an operator can do about it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from amqbroker.wire.commands import Delivery

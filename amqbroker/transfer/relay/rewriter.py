@@ -1,7 +1,5 @@
 """The hook through which a link changes or drops each message."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import mypyc_attr

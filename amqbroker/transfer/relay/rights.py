@@ -10,10 +10,8 @@ The link of an internal administrator has no author and no limits. Any other lin
 The last two limits do not apply to an external user with the administrator tag.
 """
 
-from __future__ import annotations
-
 from ipaddress import ip_address
-from typing import final
+from typing import final, override
 
 from amqbroker.auth.backends import Authenticator
 from amqbroker.auth.grants import Grants
@@ -104,15 +102,19 @@ def _link_user() -> User:
 class _Unrestricted(Grants):
     """Every permission in every virtual host."""
 
+    @override
     def may_access_vhost(self, vhost: str) -> bool:
         return True
 
+    @override
     def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
         return True
 
+    @override
     def has_topic_permission(self, permission: str, exchange: str, key: str, vhost: str) -> bool:
         return True
 
+    @override
     def encode(self) -> str:
         return ""
 
@@ -121,11 +123,14 @@ class _Unrestricted(Grants):
 class LinkAuthenticator(Authenticator):
     """The back end through which other nodes find the links' user. Nobody can log in with it."""
 
+    @override
     def accepts_logins(self) -> bool:
         return False
 
+    @override
     def handles(self, credentials: Credentials) -> bool:
         return False
 
+    @override
     def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
         return _Unrestricted()

@@ -1,7 +1,5 @@
 """Derives the links from the definitions, incrementally over several turns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import final

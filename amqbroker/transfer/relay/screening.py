@@ -7,8 +7,6 @@ only about ln(n) are larger than all earlier ones. RabbitMQ also cannot parse a 
 is NaN or infinite.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final, final
 

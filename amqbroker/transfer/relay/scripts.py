@@ -13,8 +13,6 @@ raised too, so that the script can record it, but the script cannot continue.
 A method with `nowait` is sent at once and yields None. Its refusal is raised at a later `yield`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 

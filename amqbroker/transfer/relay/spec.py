@@ -5,10 +5,8 @@ links: it starts new links, restarts those whose specification differs, and stop
 running link has a `LinkDriver`, whose hooks are scripts (scripts.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 from msgspec import Struct, field
 
@@ -41,6 +39,7 @@ class LinkId(Struct, frozen=True, order=True):
     vhost: str
     name: str
 
+    @override
     def __str__(self) -> str:
         return f"{self.kind} '{self.name}' in vhost '{self.vhost}'"
 

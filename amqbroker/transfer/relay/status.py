@@ -1,7 +1,5 @@
 """The status of a link, as commands, the HTTP API and metrics report it."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

@@ -6,8 +6,6 @@ words. The source logs that refusal, so the probe is sent only once a message ha
 That header alone is no proof, because a message keeps it when a shovel copies it to a queue.
 """
 
-from __future__ import annotations
-
 from amqbroker.core.broker import Broker
 from amqbroker.errors import PRECONDITION_FAILED
 from amqbroker.queues.streams.public import STREAM_TYPE

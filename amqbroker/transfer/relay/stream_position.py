@@ -17,8 +17,6 @@ the last message that it saw, its *landmark*, and subscribes there to verify the
 A new stream is read from its beginning.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, final

@@ -1,7 +1,5 @@
 """The receiver of the deliveries and confirms on the message channel of an outgoing connection."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from mypy_extensions import i64

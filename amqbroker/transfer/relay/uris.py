@@ -6,11 +6,9 @@ a malformed URI may have its password anywhere.
 Source: RabbitMQ's "URI Specification" and "URI Query Parameters".
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, override
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from amqbroker.wire.frames import FRAME_SIZE_MIN
@@ -60,6 +58,7 @@ class Uri:
     tls: TlsOptions | None = None
     display: str = "amqp://"
 
+    @override
     def __str__(self) -> str:
         return self.display
 

@@ -5,8 +5,6 @@ The error texts start like RabbitMQ's, because deployment tools match them.
 Source: RabbitMQ's `rabbit_parameter_validation`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, cast

@@ -16,10 +16,8 @@ first, and two more for each confirm. amqbroker keeps the order when it rejects 
 time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Final, final
+from typing import Final, final, override
 
 from mypy_extensions import i64, mypyc_attr
 
@@ -148,9 +146,11 @@ class Window(Traffic):
         """Return the size of the bodies that are in memory."""
         return sum([len(slot.delivery.body) for slot in self._slots])
 
+    @override
     def is_link(self) -> bool:
         return True
 
+    @override
     def is_full(self) -> bool:
         return self.size >= WINDOW_BYTES_MAX
 
@@ -191,6 +191,7 @@ class Window(Traffic):
 
     # The source.
 
+    @override
     def receive(self, commands: list[object], index: i64) -> i64:
         count: i64 = len(commands)
         position = self._stream_position
@@ -326,6 +327,7 @@ class Window(Traffic):
                 self.in_flight += 1
             self._cursor += 1
 
+    @override
     def settle(self, sequence: i64, multiple: bool, is_accepted: bool) -> bool:
         published = self._published
         first = self._first_sequence
@@ -347,6 +349,7 @@ class Window(Traffic):
             self._first_sequence = current
         return True
 
+    @override
     def accept_return(self, exchange: str, routing_key: str) -> bool:
         # A confirm follows, which must not be mistaken for success.
         if self.rewriter.keeps(exchange, routing_key):

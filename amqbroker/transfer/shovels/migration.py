@@ -9,9 +9,7 @@
 A shovel whose `src-queue` is a delay queue also sets `x-delay` to each message's remaining delay.
 """
 
-from __future__ import annotations
-
-from typing import Final, final
+from typing import Final, final, override
 
 from msgspec import Struct
 
@@ -115,9 +113,11 @@ class _MigrationRewriter(Rewriter):
         mark = settings.skipped_mark.encode()
         self._skipped_value = len(mark).to_bytes(4, "big") + mark
 
+    @override
     def keeps(self, exchange: str, routing_key: str) -> bool:
         return self._first.keeps(exchange, routing_key)
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         settings = self._settings
         if self._is_skipped(delivery.header) or not self._first.rewrite(delivery):

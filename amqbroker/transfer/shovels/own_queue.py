@@ -12,13 +12,11 @@ refuses the name, it generates one, which the parameter records. A node of 0.11 
 beside one, a refused link uses an exclusive queue, which ends with its connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, override
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -223,9 +221,11 @@ class QueueCleanUp(LinkSpec, frozen=True, kw_only=True):
     is_kept: bool
 
     @property
+    @override
     def local_own_queue(self) -> str:
         return own_queue_name(self.id)
 
+    @override
     def create_driver(self, broker: Broker) -> LinkDriver:
         return _CleanUpDriver(broker, self)
 
@@ -235,6 +235,7 @@ class _CleanUpDriver(LinkDriver):
         self._broker = broker
         self._spec = spec
 
+    @override
     def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None]:
         spec, queue = self._spec, self._spec.queue
         if (found := (yield from queue.find(source.uri))) is None:

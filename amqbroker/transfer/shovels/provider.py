@@ -3,12 +3,10 @@
 Source: RabbitMQ's `rabbit_shovel_parameters` and `rabbit_amqp091_shovel`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from hashlib import blake2b
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
@@ -61,15 +59,18 @@ class ShovelProvider(LinkProvider):
 
     components = (SHOVEL,)
 
+    @override
     def check(self, vhost: str, component: str, name: str, value: object) -> list[Uri]:
         settings = read_settings(name, value)
         return [*settings.source.spec.uris, *settings.destination.spec.uris]
 
+    @override
     def links(self, broker: Broker, vhost: VirtualHost) -> Iterator[LinkSpec]:
         for (component, name), parameter in list(vhost.parameters.items()):
             if component == SHOVEL:
                 yield _spec_of(vhost, name, parameter)
 
+    @override
     def link_of(self, vhost: VirtualHost, component: str, name: str) -> LinkSpec | None:
         parameter = vhost.parameters.get((component, name)) if component == SHOVEL else None
         return None if parameter is None else _spec_of(vhost, name, parameter)
@@ -130,6 +131,7 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
     own_queue: OwnQueue | None
 
     @property
+    @override
     def progress_key(self) -> str:
         settings = self.settings
         arguments = settings.consumer_arguments
@@ -144,17 +146,21 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
         return blake2b(text.encode(), digest_size=8).hexdigest()
 
     @property
+    @override
     def has_stream_offset(self) -> bool:
         return STREAM_OFFSET in self.settings.consumer_arguments
 
     @property
+    @override
     def local_own_queue(self) -> str:
         return "" if self.own_queue is None else own_queue_name(self.id)
 
     @property
+    @override
     def may_generate_queue(self) -> bool:
         return self.own_queue is not None and not all(uri.is_local for uri in self.source.uris)
 
+    @override
     def clean_up_before(self, successor: LinkSpec | None) -> LinkSpec | None:
         spec, queue, is_kept = self, self.own_queue, False
         if queue is None:
@@ -181,6 +187,7 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
             is_kept=is_kept,
         )
 
+    @override
     def create_driver(self, broker: Broker) -> LinkDriver:
         return ShovelDriver(broker, self)
 
@@ -202,6 +209,7 @@ class ShovelDriver(LinkDriver):
         elif settings.may_read_stream():
             self.tentative_position = StreamPosition("next")
 
+    @override
     def prepare_destination(self, destination: Peer) -> Script[None]:
         end = self._settings.destination
         if end.spec.queue:
@@ -210,11 +218,13 @@ class ShovelDriver(LinkDriver):
         elif end.exchange is not None:
             yield from check_exchange(end.exchange)
 
+    @override
     def declare_source(self, source: Peer) -> Script[None]:
         assert self._keeper is not None
         yield from self._keeper.declare(source)
         yield from self._keeper.bind()
 
+    @override
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         settings, end = self._settings, self._settings.source
         self.problem = ""
@@ -239,15 +249,19 @@ class ShovelDriver(LinkDriver):
             is_temporary=keeper is not None and keeper.is_temporary,
         )
 
+    @override
     def wants_messages(self) -> bool:
         return not self.is_yielding()
 
+    @override
     def is_yielding(self) -> bool:
         return self._migration.is_yielding
 
+    @override
     def own_queue(self) -> str:
         return "" if self._keeper is None else self._keeper.name
 
+    @override
     def check_source(self) -> Script[None]:
         yield from self._migration.look_for_consumers(has_subscribed=self.is_consuming)
         if self._keeper is not None and self._broker.now >= self._keeper.bind_at:

@@ -1,8 +1,6 @@
 """Rewrites the address, properties and headers of a shovel's messages."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, final, override
 
 from mypy_extensions import i64
 
@@ -75,11 +73,13 @@ class ShovelRewriter(Rewriter):
         self._edited = b""
         self._edited_at_s: i64 = 0
 
+    @override
     def keeps(self, exchange: str, routing_key: str) -> bool:
         # If each message names another queue, waiting for one would stop all the others.
         is_only_queue = self._addresses_queue or len(self._only_address) > 0
         return self._has_queue or (is_only_queue and names_a_lasting_queue(exchange, routing_key))
 
+    @override
     def rewrite(self, delivery: Delivery) -> bool:
         if len(self._address) > 0:
             delivery.address = self._new_address(delivery.address)

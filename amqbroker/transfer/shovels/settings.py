@@ -3,8 +3,6 @@
 Source: RabbitMQ's `rabbit_shovel_parameters`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final

@@ -1,7 +1,5 @@
 """Run the checklist for one client: python -m interop.clients.python CLIENT --uri URI --prefix P"""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import logging

@@ -1,7 +1,5 @@
 """The broker's address, taken from an AMQP URI."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from urllib.parse import quote, unquote, urlsplit
 

@@ -1,7 +1,5 @@
 """The driver for AMQPStorm, which reads its socket in a separate thread."""
 
-from __future__ import annotations
-
 import re
 import threading
 import time

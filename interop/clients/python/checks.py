@@ -5,8 +5,6 @@ whether or not it passes. The message of a failed `assert` appears as the reason
 table.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any, Final

@@ -4,8 +4,6 @@ Each library has a driver that implements it using only the library's public API
 An asynchronous library runs its loop in a separate thread, as it would in a real program.
 """
 
-from __future__ import annotations
-
 import time
 from abc import ABC, abstractmethod
 from collections import deque

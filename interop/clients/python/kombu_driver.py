@@ -1,7 +1,5 @@
 """The driver for kombu on py-amqp, the stack that Celery uses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

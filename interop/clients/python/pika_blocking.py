@@ -1,7 +1,5 @@
 """The driver for pika's BlockingConnection."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import pika

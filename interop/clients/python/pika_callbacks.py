@@ -4,8 +4,6 @@ The two have the same API and differ only in their event loop. The loop runs in 
 each call is posted to it and waits for the callback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """Code shared by the pika drivers: parameters, properties and errors."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -4,8 +4,6 @@ Its calls block like those of BlockingConnection, except that publishes return i
 Confirms, returns and deliveries arrive as callbacks on another thread.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import Future
 from typing import Any, ClassVar

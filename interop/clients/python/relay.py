@@ -4,8 +4,6 @@ It makes checks independent of the client library: it counts heartbeat frames in
 records the methods sent, and drops connections without an AMQP close.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

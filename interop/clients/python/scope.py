@@ -3,8 +3,6 @@
 The message of a failed `assert` appears as the reason in the results table.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ Prints the lost messages of each case, and the time until three replicas were in
 message is lost or the cluster does not heal, the exit code is 1 and the logs are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

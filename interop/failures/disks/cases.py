@@ -1,7 +1,5 @@
 """The cases of the matrix: a covering set of files, faults, roles, moments and encryption."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import product

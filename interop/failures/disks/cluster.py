@@ -1,7 +1,5 @@
 """A cluster of the matrix: three brokers with small files, and disks that can fail."""
 
-from __future__ import annotations
-
 import secrets
 import signal
 import time

@@ -1,7 +1,5 @@
 """Finds, damages and checks the files of a data directory."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from contextlib import suppress

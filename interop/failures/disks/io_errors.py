@@ -1,7 +1,5 @@
 """I/O errors and slow syncs on a broker's disk, through the preloaded library io_errors.c."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

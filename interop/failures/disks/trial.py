@@ -1,7 +1,5 @@
 """Runs one case: fill the queues, inject the fault, wait for the repair, and read everything."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from dataclasses import dataclass, field

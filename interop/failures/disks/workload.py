@@ -1,7 +1,5 @@
 """The queues of a case, and the clients that fill and read them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final

@@ -4,8 +4,6 @@ Prints the longest wait for a confirm in each step. If a step fails or a confirm
 the exit code is 1 and the logs are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -1,7 +1,5 @@
 """A cluster with TLS between its nodes, whose machines come and go. It runs on loopback."""
 
-from __future__ import annotations
-
 import json
 import sys
 from contextlib import closing

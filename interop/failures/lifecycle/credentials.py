@@ -3,8 +3,6 @@
 Each ends with a restart of one node, because only new connections use the new settings.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from secrets import token_hex

@@ -1,7 +1,5 @@
 """A light load on every queue, from clients that follow the cluster to its current machines."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import defaultdict

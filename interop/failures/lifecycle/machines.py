@@ -1,7 +1,5 @@
 """The steps that add, lose, replace and remove machines."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections import Counter

@@ -4,8 +4,6 @@ Prints the lost, duplicated and overtaken messages of each link. If a message is
 or arrives twice despite link ids, the exit code is 1 and the logs of all processes are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import logging

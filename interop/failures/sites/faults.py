@@ -1,7 +1,5 @@
 """Overlapping faults: one at a time in each site, and one at a time between the sites."""
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

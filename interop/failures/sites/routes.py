@@ -1,7 +1,5 @@
 """The two sites, and the routes on which links move messages between them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path

@@ -4,8 +4,6 @@ If a confirmed message is lost, or a node's memory, file descriptors or disk use
 the exit code is 1 and the logs of all processes are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

@@ -1,7 +1,5 @@
 """Draws the resources and the latency of a soak test over time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from pathlib import Path

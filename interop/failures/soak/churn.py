@@ -1,7 +1,5 @@
 """Clients that keep creating and deleting objects, each under a name that is never used again."""
 
-from __future__ import annotations
-
 import asyncio
 from http import HTTPStatus
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The soak test's cluster: three nodes with TLS, encryption and the management listeners."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -1,7 +1,5 @@
 """Decides whether a broker's use of a resource levels off."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

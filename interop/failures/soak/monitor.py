@@ -1,7 +1,5 @@
 """Scrapes the brokers as a monitoring system would, and samples their use of resources."""
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A client of the soak test that uses strict priorities and retry jitter."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

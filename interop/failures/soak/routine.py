@@ -1,7 +1,5 @@
 """The events of routine operation: worker deployments, drains and a lagging disk."""
 
-from __future__ import annotations
-
 import random
 import time
 from functools import partial

@@ -3,8 +3,6 @@
 A Celery worker would itself hold a task that came early, so these workers are plain consumers.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A client whose queue has delivery rate limits, for the whole queue and for each group."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from interop.failures.features import GROUPS, ONCE, Republisher

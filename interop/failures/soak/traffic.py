@@ -1,7 +1,5 @@
 """The clients that the soak test adds to those of the fault runs: a stream and two links."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Final

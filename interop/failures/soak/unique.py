@@ -1,7 +1,5 @@
 """A client whose queues hold each deduplication id until its message is finished."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

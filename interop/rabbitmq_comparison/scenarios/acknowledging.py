@@ -1,7 +1,5 @@
 """Ack, nack, reject and recover, and the position of requeued messages."""
 
-from __future__ import annotations
-
 from pika import spec
 
 from interop.rabbitmq_comparison.catalogue import scenario

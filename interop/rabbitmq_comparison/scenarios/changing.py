@@ -1,7 +1,5 @@
 """Setting and clearing policies on queues that contain messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

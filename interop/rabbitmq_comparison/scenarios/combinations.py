@@ -1,7 +1,5 @@
 """Interactions between features."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

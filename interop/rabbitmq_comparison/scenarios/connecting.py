@@ -1,7 +1,5 @@
 """Connections, channels, and the errors that close them."""
 
-from __future__ import annotations
-
 import struct
 
 from pika import data, frame, spec

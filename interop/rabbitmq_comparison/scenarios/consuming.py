@@ -1,7 +1,5 @@
 """Consumers, consumer tags, prefetch, basic.cancel, basic.get and single active consumers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pika import spec

@@ -1,7 +1,5 @@
 """Unusual content frames: split, interleaved, empty, or with large headers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pika import frame, spec

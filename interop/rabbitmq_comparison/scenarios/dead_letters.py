@@ -1,7 +1,5 @@
 """Dead-lettering: its causes, routing and headers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

@@ -1,7 +1,5 @@
 """Queue deletion, and its effect on ready and unacknowledged messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

@@ -1,7 +1,5 @@
 """Declaring and deleting exchanges, and binding to them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pika import spec

@@ -1,7 +1,5 @@
 """Message TTL and queue expiry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

@@ -4,8 +4,6 @@ RabbitMQ counts connections and channels asynchronously, so only limits that adm
 tested without a race.
 """
 
-from __future__ import annotations
-
 import json
 
 from interop.rabbitmq_comparison.brokers import Controls

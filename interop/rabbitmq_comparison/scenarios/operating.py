@@ -1,7 +1,5 @@
 """Operator actions while clients are connected: alarms and firehose tracing."""
 
-from __future__ import annotations
-
 import time
 
 from pika import spec

@@ -1,7 +1,5 @@
 """Queues with a length limit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

@@ -1,7 +1,5 @@
 """Operations that a user is not permitted to perform, and their error messages."""
 
-from __future__ import annotations
-
 from interop.rabbitmq_comparison.catalogue import scenario
 from interop.rabbitmq_comparison.peer import Channel
 from interop.rabbitmq_comparison.stage import Stage

@@ -1,7 +1,5 @@
 """Policies. Both brokers import them from the definitions, and they match on name suffixes."""
 
-from __future__ import annotations
-
 from interop.rabbitmq_comparison.catalogue import scenario
 from interop.rabbitmq_comparison.stage import Stage
 

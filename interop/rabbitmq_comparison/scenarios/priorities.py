@@ -1,7 +1,5 @@
 """Priority queues."""
 
-from __future__ import annotations
-
 from interop.rabbitmq_comparison.catalogue import scenario
 from interop.rabbitmq_comparison.stage import Stage
 

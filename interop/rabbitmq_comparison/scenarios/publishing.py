@@ -1,7 +1,5 @@
 """Publishing: mandatory and immediate, confirms, transactions, properties, sizes."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from datetime import UTC, datetime

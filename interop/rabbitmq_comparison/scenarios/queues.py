@@ -1,7 +1,5 @@
 """Declaring, deleting and purging queues."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from pika import spec

@@ -1,7 +1,5 @@
 """Quorum queues: arguments, delivery counts, consumers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from interop.rabbitmq_comparison.catalogue import scenario

@@ -1,7 +1,5 @@
 """Direct reply-to."""
 
-from __future__ import annotations
-
 from interop.rabbitmq_comparison.catalogue import scenario
 from interop.rabbitmq_comparison.peer import Channel
 from interop.rabbitmq_comparison.stage import Stage

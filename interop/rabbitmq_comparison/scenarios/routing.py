@@ -1,7 +1,5 @@
 """Routing: each exchange type, alternate exchanges and exchange-to-exchange bindings."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any

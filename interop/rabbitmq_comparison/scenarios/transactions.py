@@ -1,7 +1,5 @@
 """Transactions: which operations are deferred, and the effects of commit and rollback."""
 
-from __future__ import annotations
-
 from interop.rabbitmq_comparison.catalogue import scenario
 from interop.rabbitmq_comparison.peer import Channel
 from interop.rabbitmq_comparison.stage import Stage

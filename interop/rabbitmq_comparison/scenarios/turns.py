@@ -4,8 +4,6 @@ If a nack frees a slot of a channel's prefetch limit for which a queue waits, Ra
 may use that slot before or after it handles the nack. No scenario may depend on that order.
 """
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`ctl` commands for users, virtual hosts, policies and parameters."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`ctl export_definitions` and `import_definitions`."""
 
-from __future__ import annotations
-
 import json
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `amqbroker ctl` group: common options, usage errors and help."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`ctl` commands for health checks, startup and shutdown."""
 
-from __future__ import annotations
-
 import json
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The `ctl list_*` commands."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The human-readable output of `ctl peek` and `ctl get`."""
 
-from __future__ import annotations
-
 import json
 
 import pika

@@ -1,7 +1,5 @@
 """`ctl publish`, `get` and `peek`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`ctl` commands that move messages."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`ctl` commands for queues and connections."""
 
-from __future__ import annotations
-
 import json
 
 import pika

@@ -1,7 +1,5 @@
 """`ctl --help` lists every command in its section."""
 
-from __future__ import annotations
-
 import re
 
 from click.testing import CliRunner

@@ -1,7 +1,5 @@
 """`rabbitmqctl` commands that set the alarm limits, and that stop and start the broker."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

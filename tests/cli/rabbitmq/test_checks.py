@@ -1,7 +1,5 @@
 """Output and exit codes of failing `rabbitmqctl` health checks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from amqbroker.testing import Broker, broker

@@ -1,7 +1,5 @@
 """The `rabbitmqctl eval` expressions used by Puppet and the Java client's tests."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pika

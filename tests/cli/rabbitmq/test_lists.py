@@ -1,7 +1,5 @@
 """RabbitMQ list columns that amqbroker does not track."""
 
-from __future__ import annotations
-
 import json
 
 from amqbroker.cli.rabbitmq.lists import UNTRACKED_COLUMNS

@@ -1,7 +1,5 @@
 """Node status in RabbitMQ's format."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

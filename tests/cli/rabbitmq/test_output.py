@@ -1,7 +1,5 @@
 """The output formats of RabbitMQ's tools."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.cli.rabbitmq.output import FORMATS, Rows, rows_text

@@ -1,7 +1,5 @@
 """The `rabbitmq-plugins` commands."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

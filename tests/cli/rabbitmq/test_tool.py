@@ -1,7 +1,5 @@
 """`amqbroker rabbitmqctl` matches the output and exit codes of RabbitMQ's tools."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """Decodes the next packet that a node would send to a peer."""
 
-from __future__ import annotations
-
 from amqbroker.cluster.transport.packets import PacketReader
 
 

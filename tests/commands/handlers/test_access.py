@@ -1,7 +1,5 @@
 """Control commands for users, virtual hosts, policies and parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

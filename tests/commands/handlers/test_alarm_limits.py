@@ -1,7 +1,5 @@
 """Control commands that change the alarm limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

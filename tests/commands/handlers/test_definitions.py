@@ -1,7 +1,5 @@
 """Importing and exporting definitions, at start-up and at run time."""
 
-from __future__ import annotations
-
 import json
 import re
 import threading

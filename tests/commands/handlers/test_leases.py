@@ -1,7 +1,5 @@
 """Leasing and settling messages over the control socket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Maintenance mode: draining a broker and suspending its listeners."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

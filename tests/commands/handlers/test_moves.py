@@ -1,7 +1,5 @@
 """Control commands that move messages between queues."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 from pathlib import Path

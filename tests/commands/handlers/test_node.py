@@ -1,7 +1,5 @@
 """The basic control commands, on an isolated node and on a broker process under load."""
 
-from __future__ import annotations
-
 import os
 import re
 import threading

@@ -1,7 +1,5 @@
 """Control commands for lists, queues, connections and messages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

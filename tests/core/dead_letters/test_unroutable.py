@@ -1,7 +1,5 @@
 """An `at-least-once` queue holds a dead letter until a target queue accepts it."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import commands
 

@@ -1,7 +1,5 @@
 """Configured users and virtual hosts are applied to the data directory at every start."""
 
-from __future__ import annotations
-
 from random import Random
 
 from amqbroker.auth.passwords import rabbit_hash, verify

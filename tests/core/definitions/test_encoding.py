@@ -1,7 +1,5 @@
 """Definitions survive encoding and decoding, for any names and arguments."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Setting and clearing policies updates queue rules and alternate exchanges."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Recovery at startup: which state is restored, and what is logged."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic
 

@@ -1,7 +1,5 @@
 """When alarms are set and cleared, and how they affect publishers and consumers."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Connection, Queue
 

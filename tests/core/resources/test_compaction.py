@@ -1,7 +1,5 @@
 """Compaction frees old journal files, whichever kind of live entries they contain."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.base import Frame
 from pamqp.commands import Basic, Queue

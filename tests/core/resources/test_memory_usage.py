@@ -1,7 +1,5 @@
 """Memory accounting includes every live object and no deleted one."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from amqbroker.core.resources.memory_usage import (

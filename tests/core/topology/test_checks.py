@@ -1,7 +1,5 @@
 """Validation of queue declarations."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.core.topology.checks import check_queue_limit

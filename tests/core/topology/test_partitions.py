@@ -1,7 +1,5 @@
 """Declaring, using and deleting a partitioned queue as one unit."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

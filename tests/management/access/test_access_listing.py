@@ -1,7 +1,5 @@
 """Lists of users, permissions, virtual hosts, policies and parameters."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management import parameters, policies

@@ -1,7 +1,5 @@
 """Validation of user and virtual host limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.access.limits import active_limits, checked_limits

@@ -1,7 +1,5 @@
 """Changes to users apply immediately, affect open connections, and survive restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

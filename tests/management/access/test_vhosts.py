@@ -1,7 +1,5 @@
 """Creating, changing and deleting virtual hosts at run time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Importing virtual hosts, users and policies."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """Importing definitions: valid documents, errors with their paths, and notes."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.auth.passwords import verify

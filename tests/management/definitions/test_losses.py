@@ -1,7 +1,5 @@
 """Import warnings about queues whose message retention would differ."""
 
-from __future__ import annotations
-
 from amqbroker.queues.deduplication.cache import deduplication_of
 from tests.management.imports import done, losses
 from tests.support.node import MemoryNode

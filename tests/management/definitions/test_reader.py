@@ -1,7 +1,5 @@
 """Reading and validating the entries of a JSON document."""
 
-from __future__ import annotations
-
 from amqbroker.management.definitions.reader import EntryReader
 
 

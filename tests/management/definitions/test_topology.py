@@ -1,7 +1,5 @@
 """Importing exchanges, queues and bindings."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.management.access import vhosts

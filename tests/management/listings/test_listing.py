@@ -1,7 +1,5 @@
 """Listings of an in-memory node's objects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The columns that list the nodes of a queue's replicas."""
 
-from __future__ import annotations
-
 from amqbroker.management.listings.queues import QUEUES
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel

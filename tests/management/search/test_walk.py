@@ -1,7 +1,5 @@
 """A search reads messages from memory and disk without changing the queue."""
 
-from __future__ import annotations
-
 import gzip
 from itertools import pairwise
 from random import Random

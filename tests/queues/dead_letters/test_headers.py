@@ -1,7 +1,5 @@
 """Dead-letter headers, checked against a reference model, and `x-death` sent by publishers."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 

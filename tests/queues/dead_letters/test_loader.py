@@ -1,7 +1,5 @@
 """Dead-lettering of paged-out messages: ordering, and the handling of corrupt segments."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Queue
 from pamqp.common import FieldTable

@@ -1,7 +1,5 @@
 """Declares, fills and inspects a queue with deduplication."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 from pamqp.common import FieldTable
 

@@ -1,7 +1,5 @@
 """Test clients that act like a shovel: they move messages together with their link ids."""
 
-from __future__ import annotations
-
 LINK_IDS = {"x-link-ids": True}
 
 

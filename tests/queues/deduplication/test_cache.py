@@ -1,7 +1,5 @@
 """A queue with deduplication drops duplicates and nothing else."""
 
-from __future__ import annotations
-
 import random
 import struct
 

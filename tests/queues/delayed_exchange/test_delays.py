@@ -1,7 +1,5 @@
 """The internal queues, with rounded TTLs, that hold the messages of delayed exchanges."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

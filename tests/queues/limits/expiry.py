@@ -1,7 +1,5 @@
 """Messages with an expiration, and counts of timers and ready messages."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from tests.support.node import MemoryNode

@@ -1,7 +1,5 @@
 """Length limits with paging, restarts and rule changes. tests/semantics covers what clients see."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Tx
 from pamqp.commands import Channel as ChannelMethods

@@ -1,7 +1,5 @@
 """Eviction of read-ahead and requeued messages under memory pressure."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.common import FieldTable
 

@@ -1,7 +1,5 @@
 """Memory accounting for messages, and the choice of which lines to page out."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MESSAGE_OVERHEAD_BYTES

@@ -1,7 +1,5 @@
 """Delivery from a queue whose head is paged out, including slow and failing disks."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic, Queue
 
 from amqbroker.queues.paging.memory import HeldIndexes

@@ -4,8 +4,6 @@ These nodes page out every message to tiny segments, and read it back with the s
 reads.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.node import MemoryNode

@@ -1,7 +1,5 @@
 """The placement of a replicated queue, and how it changes between versions."""
 
-from __future__ import annotations
-
 from amqbroker.queues.replication.placement import (
     RECOVERY_TERM_STEP,
     RECOVERY_VERSION_STEP,

@@ -1,7 +1,5 @@
 """A mirror's replica of a queue."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

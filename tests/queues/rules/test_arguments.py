@@ -1,7 +1,5 @@
 """Validation and equivalence of queue arguments, including the error messages."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import UTC, datetime
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Retry delays, and the arguments and policies that configure them."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

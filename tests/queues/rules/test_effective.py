@@ -1,7 +1,5 @@
 """The rules of a queue, from its arguments and policies."""
 
-from __future__ import annotations
-
 from amqbroker.queues.rules.effective import (
     DROP_HEAD,
     NO_LIMIT,

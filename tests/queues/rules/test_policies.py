@@ -1,7 +1,5 @@
 """Policy matching, and the merging of a policy with an operator policy."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

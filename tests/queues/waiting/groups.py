@@ -1,7 +1,5 @@
 """Declares, fills and consumes from a queue with message groups."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from tests.support.messages import Message as Delivery

@@ -1,7 +1,5 @@
 """Arguments and policies for delayed retries."""
 
-from __future__ import annotations
-
 from amqbroker.core.definitions.policy_changes import set_policy
 from amqbroker.queues.rules.policies import ALL, Policy
 from tests.queues.waiting.groups import publish

@@ -1,7 +1,5 @@
 """Minimal nodes that connect to each other over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The cryptographic construction, checked against its specification in encryption.md."""
 
-from __future__ import annotations
-
 import hmac
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM

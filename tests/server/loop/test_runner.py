@@ -1,7 +1,5 @@
 """The runner's handling of the journal, timers and password checks."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Starting tasks from functions that, like compiled ones, return no native coroutine."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import anyio

@@ -1,7 +1,5 @@
 """Logging of connections that are refused for lack of file descriptors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

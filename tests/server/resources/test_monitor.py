@@ -1,7 +1,5 @@
 """Detecting physical memory and cgroup limits, and the alarms raised by real measurements."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """PROXY protocol headers, and a client that sends them as a load balancer would."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from ipaddress import ip_address

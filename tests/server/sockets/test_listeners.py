@@ -1,7 +1,5 @@
 """The addresses that the broker listens on."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

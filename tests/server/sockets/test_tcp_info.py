@@ -1,7 +1,5 @@
 """The kernel's TCP statistics for clients that are paused or have stopped reading."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The broker's certificates: invalid files, expiry, and reloading on SIGHUP."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Permission checks and exclusive queue ownership."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.auth.permissions import Permissions

@@ -1,7 +1,5 @@
 """Consumer timeouts: when tracking starts and stops, and what happens on expiry."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from pamqp.commands import Basic, Tx

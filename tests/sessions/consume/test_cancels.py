@@ -1,7 +1,5 @@
 """When the broker sends basic.cancel, and to which clients."""
 
-from __future__ import annotations
-
 from pamqp import frame
 from pamqp.commands import Basic, Channel, Queue, Tx
 

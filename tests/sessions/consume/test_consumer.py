@@ -1,7 +1,5 @@
 """Prefetch and output buffer limits of a consumer."""
 
-from __future__ import annotations
-
 from amqbroker.queues.consumers import UNLIMITED
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from tests.support.factories import make_channel, make_entry, make_queue

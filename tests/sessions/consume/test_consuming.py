@@ -1,7 +1,5 @@
 """Broker state after basic.consume, basic.cancel, basic.get and basic.qos."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 from pamqp.common import FieldTable

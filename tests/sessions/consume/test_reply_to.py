@@ -1,7 +1,5 @@
 """Direct reply-to: reply addresses, and requesters that do not read their replies."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Tx
 from pamqp.common import FieldTable

@@ -1,7 +1,5 @@
 """A delivery tag can be settled only once, and only on its own channel."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import base
 from pamqp.commands import Basic

@@ -1,7 +1,5 @@
 """Which clients receive connection.blocked during an alarm."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Connection, Queue
 

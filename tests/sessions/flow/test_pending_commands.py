@@ -1,7 +1,5 @@
 """A large batch of commands is spread over several turns, so other clients are not starved."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import frame
 from pamqp.commands import Connection, Queue

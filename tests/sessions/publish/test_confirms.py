@@ -1,7 +1,5 @@
 """Publisher confirms, checked against a simple model of the pending publishes."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 import pytest

@@ -1,7 +1,5 @@
 """Validation of message properties, and route caching on channels."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Decodes the confirms in an outbox."""
 
-from __future__ import annotations
-
 from pamqp import commands, frame
 
 from amqbroker.wire.outbox import Outbox

@@ -1,7 +1,5 @@
 """A reply follows its effects on other nodes."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp.commands import Basic, Channel, Connection, Exchange, Queue
 

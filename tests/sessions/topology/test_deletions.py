@@ -1,7 +1,5 @@
 """Deletions that take several turns, and the commands that run meanwhile."""
 
-from __future__ import annotations
-
 import types
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Exchange methods: a refused method has no effect, and replies wait for the journal."""
 
-from __future__ import annotations
-
 import pytest
 from pamqp import base
 from pamqp.commands import Exchange

@@ -1,7 +1,5 @@
 """A transaction buffers publishes and settlements in arrival order."""
 
-from __future__ import annotations
-
 from amqbroker.sessions.transactions.buffer import (
     REJECT,
     REQUEUE,

@@ -1,7 +1,5 @@
 """Converts a fake disk from one keyring to another."""
 
-from __future__ import annotations
-
 from amqbroker.store.encryption.conversion import Conversion
 from amqbroker.store.encryption.keyring import Keyring
 from tests.support.store.fake_disk import FakeDisk, contents

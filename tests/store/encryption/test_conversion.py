@@ -3,8 +3,6 @@
 tests/cli/test_convert.py covers the command.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

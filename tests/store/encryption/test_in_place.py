@@ -1,7 +1,5 @@
 """Converting a data directory in place survives a power cut at any call, and a full disk."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import deepcopy
 from itertools import count

@@ -1,7 +1,5 @@
 """Which keys the files need while a key is being rotated."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

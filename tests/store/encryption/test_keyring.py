@@ -1,7 +1,5 @@
 """Encrypted blocks, and how recovery treats wrong keys and tampering."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """The block reader accepts only blocks that this journal wrote, in sequence."""
 
-from __future__ import annotations
-
 from amqbroker.message import Entry
 from amqbroker.store.format.blocks import BlockReader, recover_header
 from amqbroker.store.format.records import (

@@ -1,7 +1,5 @@
 """All CRC implementations agree, so data directories can move between machines."""
 
-from __future__ import annotations
-
 import zlib
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Feature flags, which turn a data directory of format 3 into one of format 4."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError

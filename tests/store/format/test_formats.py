@@ -1,7 +1,5 @@
 """The diagrams in docs/internals/formats/ are sufficient to decode the files."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Encoding of the mark (`journal.last`). store/test_directory.py covers its use at startup."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError

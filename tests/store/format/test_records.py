@@ -1,7 +1,5 @@
 """Journal records survive an encoding round trip, and malformed ones are rejected."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import pytest

@@ -1,7 +1,5 @@
 """Segment records survive a round trip with reads of any size, and damaged ones are skipped."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Online backups: hard links, copies of growing files, and cleanup after a failure."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import os

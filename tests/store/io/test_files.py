@@ -1,7 +1,5 @@
 """The store's I/O layer: a real directory, its lock, OS errors and the writer thread."""
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

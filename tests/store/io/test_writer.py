@@ -1,7 +1,5 @@
 """Small batches bypass the thread on a fast disk, and a slow disk does not block the event loop."""
 
-from __future__ import annotations
-
 import sys
 import threading
 

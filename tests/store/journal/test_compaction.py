@@ -4,8 +4,6 @@ Rewriting entries to a newer journal file. tests/core/resources/test_compaction.
 policy.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import IN_SEGMENT, MESSAGE_OVERHEAD_BYTES, PENDING, SETTLED, WRITTEN, Entry

@@ -1,7 +1,5 @@
 """Delivery counts persist through the journal, snapshots and segments."""
 
-from __future__ import annotations
-
 import random
 import struct
 

@@ -4,8 +4,6 @@ test_journal_model.py covers this with random operations, and tests/core/resourc
 with a whole node.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError, DiskFullError

@@ -1,7 +1,5 @@
 """The journal: batching, confirmation and the deletion of old files."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry

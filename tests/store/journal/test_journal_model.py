@@ -1,7 +1,5 @@
 """The journal against a dictionary model, under random operations, crashes and restarts."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 

@@ -1,7 +1,5 @@
 """One queue's pending journal records. test_journal.py covers how they are written."""
 
-from __future__ import annotations
-
 from amqbroker.message import PENDING, SETTLED, WRITTEN, Entry
 from amqbroker.store.journal.journal import Journal
 from amqbroker.store.journal.queue_log import QueueLog

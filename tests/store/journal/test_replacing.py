@@ -3,8 +3,6 @@
 tests/core/test_hand_overs.py covers this with random operations on a whole node.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import IN_SEGMENT, REPLACED, SETTLED, Entry

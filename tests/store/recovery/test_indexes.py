@@ -3,8 +3,6 @@
 The segment index used in recovery gives the same results as a linear scan.
 """
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Offline inspection counts a data directory's contents and reports damage by file and offset."""
 
-from __future__ import annotations
-
 import zlib
 from itertools import pairwise
 

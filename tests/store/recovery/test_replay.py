@@ -1,7 +1,5 @@
 """However the files are damaged, recovery returns only data that was actually written."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskError

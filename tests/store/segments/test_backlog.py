@@ -1,7 +1,5 @@
 """A queue's segments: writing, reading, settling, deletion and recovery."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.errors import DiskFullError

@@ -1,7 +1,5 @@
 """Pending segment operations, and the incremental deletion of obsolete files."""
 
-from __future__ import annotations
-
 from amqbroker.store.format.segment_file import segment_name
 from amqbroker.store.journal.batch import Batch
 from amqbroker.store.pinned_disk import PinnedDisk

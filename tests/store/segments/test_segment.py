@@ -1,7 +1,5 @@
 """Evicting messages from memory, whether or not they already have a copy in a segment."""
 
-from __future__ import annotations
-
 import pytest
 
 from amqbroker.message import IN_SEGMENT, SETTLED, WRITTEN, Entry

@@ -1,7 +1,5 @@
 """Commands on the control socket of a broker process."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from amqbroker.console.client import ControlClient, Response

@@ -1,7 +1,5 @@
 """Runs `amqbroker ctl` in-process against a test broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Runs a control command on an in-memory node, one turn at a time."""
 
-from __future__ import annotations
-
 from amqbroker.management.errors import ManagementError
 from tests.sim.administrators import commands_of
 

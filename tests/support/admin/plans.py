@@ -1,7 +1,5 @@
 """A broker or a cluster with shortcuts for the tests of plans."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, contextmanager, suppress
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Runs `amqbroker rabbitmqctl` in-process against a test broker."""
 
-from __future__ import annotations
-
 from click.testing import CliRunner, Result
 
 from amqbroker import cli

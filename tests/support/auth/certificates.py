@@ -4,8 +4,6 @@ asyncio and uvloop have separate TLS implementations. An in-process broker runs 
 broker in a subprocess runs on uvloop if it is installed.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Every AMQP method with the permissions that it needs, and a user who tries them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """An in-memory node that accepts OAuth 2 tokens, and clients that use them."""
 
-from __future__ import annotations
-
 from pamqp.commands import Connection
 
 from tests.support.auth.provider import Issuer

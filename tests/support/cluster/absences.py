@@ -1,7 +1,5 @@
 """Silences a node of a `MemoryCluster`, and ends the cluster's wait for it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S

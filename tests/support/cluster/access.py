@@ -1,7 +1,5 @@
 """Access to the channels, brokers and queues of a `MemoryCluster`, by node name."""
 
-from __future__ import annotations
-
 from tests.support.peer import Peer
 
 

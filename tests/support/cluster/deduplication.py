@@ -1,7 +1,5 @@
 """Publishes to a replicated queue with deduplication."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 from tests.support.cluster.access import channel

@@ -1,7 +1,5 @@
 """Builds the recovery result of a data directory that contains given node ids."""
 
-from __future__ import annotations
-
 from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.transport.packing import Packer
 from amqbroker.store.journal.local_records import local_key

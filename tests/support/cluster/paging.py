@@ -1,7 +1,5 @@
 """Memory limits that make the nodes of a `MemoryCluster` page messages out."""
 
-from __future__ import annotations
-
 
 def small_memory(cluster):
     """Set low memory limits on all nodes, so that replicas page out early."""

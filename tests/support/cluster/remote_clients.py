@@ -1,7 +1,5 @@
 """Clients of a `MemoryCluster` that use queues led by other nodes."""
 
-from __future__ import annotations
-
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import channel
 from tests.support.cluster.memory import MemoryCluster

@@ -1,7 +1,5 @@
 """Declares and inspects the replicated queues of a `MemoryCluster`."""
 
-from __future__ import annotations
-
 from tests.support.cluster.access import channel, queue
 
 QUORUM = {"x-queue-type": "quorum"}

@@ -1,7 +1,5 @@
 """Makes a node of a `MemoryCluster` announce another release."""
 
-from __future__ import annotations
-
 from amqbroker import __version__
 from amqbroker.releases import OLDEST_PEER_RELEASE, release_name, release_of
 

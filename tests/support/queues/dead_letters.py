@@ -1,7 +1,5 @@
 """Queues with the `at-least-once` strategy, for the tests of waiting dead letters."""
 
-from __future__ import annotations
-
 from pamqp.common import FieldTable
 
 from tests.support.messages import PERSISTENT

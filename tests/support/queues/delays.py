@@ -1,7 +1,5 @@
 """Publishes through a delayed-message exchange."""
 
-from __future__ import annotations
-
 from pamqp.commands import Basic
 
 

@@ -1,7 +1,5 @@
 """Runs a move between two queues of an in-memory node."""
 
-from __future__ import annotations
-
 from amqbroker.management.search.collectors import Extent
 from amqbroker.management.search.walk import Search
 from amqbroker.transfer.moves import PUBLISH, Move

@@ -1,7 +1,5 @@
 """Nodes that page out every message, and helpers that fill and damage their segments."""
 
-from __future__ import annotations
-
 from pamqp.common import FieldTable
 
 from tests.support.messages import PERSISTENT

@@ -1,7 +1,5 @@
 """Reads the messages of an in-memory queue without consuming them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from amqbroker.errors import DiskError

@@ -9,8 +9,6 @@ Reads return them, later syncs succeed without writing them, and they become zer
 dropped. Only writing them again makes them durable.
 """
 
-from __future__ import annotations
-
 import errno
 
 from amqbroker.errors import DiskError, DiskFullError

@@ -1,7 +1,5 @@
 """A small data directory that has every kind of file."""
 
-from __future__ import annotations
-
 from amqbroker.store.directory import read_directory
 from amqbroker.store.disk import Disk
 from amqbroker.store.encryption.keyring import Keyring

@@ -1,7 +1,5 @@
 """Test messages, and a journal on a fake disk, for the store's tests."""
 
-from __future__ import annotations
-
 import anyio
 import pytest
 

@@ -3,8 +3,6 @@
 Randomized tests encrypt some of their runs. `TEST_ENCRYPTION=1` encrypts every simulated disk.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -1,7 +1,5 @@
 """A journal on a fake disk whose queue pages entries out to segments."""
 
-from __future__ import annotations
-
 from amqbroker.message import VOLATILE, WRITTEN, Entry
 from amqbroker.store.format.segment_file import FLAG_DURABLE, SegmentWriter, segment_name
 from amqbroker.store.journal.queue_log import QueueLog

@@ -1,7 +1,5 @@
 """CLAIM, which reports a client's consumer and deliveries to a leader (claims.py)."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker

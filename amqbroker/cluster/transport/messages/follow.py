@@ -13,8 +13,6 @@ A request to a node that is not in sync also carries the placement's version, wh
 An earlier version could remove its replica, and so discard the messages that it has listed.
 """
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers

@@ -1,7 +1,5 @@
 """HELLO, with which a node introduces itself to a peer (cluster/member.py)."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker

@@ -1,7 +1,5 @@
 """The messages with which a leader updates its mirrors, and reports which are in sync."""
 
-from __future__ import annotations
-
 from typing import final
 
 from mypy_extensions import i64

@@ -1,7 +1,5 @@
 """The four messages that share the type QUEUE_STATE."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers

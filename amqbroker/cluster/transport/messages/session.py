@@ -1,7 +1,5 @@
 """The messages that open and control a remote session (cluster/clients/session_messages.py)."""
 
-from __future__ import annotations
-
 from typing import final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers

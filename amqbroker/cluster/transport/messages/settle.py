@@ -1,7 +1,5 @@
 """SETTLE, which a node resends until a serving leader has applied it (claims.py)."""
 
-from __future__ import annotations
-
 from typing import Final, final
 
 from mypy_extensions import i64

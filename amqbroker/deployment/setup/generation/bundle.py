@@ -4,8 +4,6 @@ It is a tar archive of the node's configuration directory and a manifest, compre
 whose checksum reveals damage. It is read in memory and never extracted.
 """
 
-from __future__ import annotations
-
 import gzip
 import io
 import tarfile
@@ -29,7 +27,7 @@ from amqbroker.deployment.setup.generation.plan import Name, Node, Plan
 SIZE_MAX: Final = 16 << 20
 _MANIFEST: Final = "bundle.json"
 
-RelativePath = Annotated[str, Meta(pattern=r"\A(tls/|operators/|files/)?\w[\w.-]*\Z")]
+type RelativePath = Annotated[str, Meta(pattern=r"\A(tls/|operators/|files/)?\w[\w.-]*\Z")]
 
 
 class Bundle(Struct):

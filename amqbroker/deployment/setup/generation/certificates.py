@@ -1,7 +1,5 @@
 """Issues a cluster's certificates, and checks those that the operator supplies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address

@@ -1,7 +1,5 @@
 """Renders connection settings with which pika, aio-pika and Celery verify nodes and fail over."""
 
-from __future__ import annotations
-
 from json import dumps
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The cluster directory on the operator's machine: the plan, and the files derived from it."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Rebuilds the plan of a lost cluster directory from a bundle that a node has installed."""
 
-from __future__ import annotations
-
 from amqbroker.config import load
 from amqbroker.deployment.setup.files import SetupError
 from amqbroker.deployment.setup.generation import certificates

@@ -3,8 +3,6 @@
 A value that can change between bundles has a line of its own, because edits.py merges by line.
 """
 
-from __future__ import annotations
-
 from json import dumps
 from pathlib import Path
 from typing import Final, NamedTuple

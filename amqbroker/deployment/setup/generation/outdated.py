@@ -1,7 +1,5 @@
 """Finds the nodes that lack a change of the cluster directory, for `ctl cluster_status`."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The plan of a cluster: its nodes, secrets and certificates, and the changes to them."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Sequence
@@ -27,7 +25,7 @@ _NAME: Final = r"\A[A-Za-z0-9][A-Za-z0-9_.-]{0,63}\Z"
 _LABEL: Final = r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
 _HOST_NAME: Final = re.compile(rf"(?![0-9.]+$|.{{254}}){_LABEL}(\.{_LABEL})*")
 
-Name = Annotated[str, Meta(pattern=_NAME)]
+type Name = Annotated[str, Meta(pattern=_NAME)]
 
 
 class Ports(Struct, frozen=True):

@@ -1,7 +1,5 @@
 """The settings for all nodes in the cluster directory, and the files that they name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

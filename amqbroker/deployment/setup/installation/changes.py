@@ -1,7 +1,5 @@
 """Works out which files a bundle changes on a machine, and changes them."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from functools import reduce

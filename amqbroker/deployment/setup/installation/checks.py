@@ -1,7 +1,5 @@
 """The checks before an installation. Each yields problems with their remedies."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import stat

@@ -1,7 +1,5 @@
 """Compares a node's data with the encryption settings that a bundle gives it."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ postponed restart. A return is the installation of the new bundle with the old s
 therefore keeps the operator's edits, and undoes no revocation or renewal.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, final
 

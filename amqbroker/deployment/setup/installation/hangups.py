@@ -1,11 +1,9 @@
 """Lets an installation finish, or return to the previous settings, without its SSH connection."""
 
-from __future__ import annotations
-
 import io
 import signal
 import sys
-from typing import Any
+from typing import Any, override
 
 from amqbroker.console.output import guard_terminal
 
@@ -13,6 +11,7 @@ from amqbroker.console.output import guard_terminal
 class _Output(io.FileIO):
     """Discards what nobody reads any more."""
 
+    @override
     def write(self, data: Any) -> int:
         try:
             return super().write(data)

@@ -1,7 +1,5 @@
 """Installs a bundle on this machine. Every step can be repeated after an interruption."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import stat

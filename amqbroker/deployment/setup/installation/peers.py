@@ -4,8 +4,6 @@ A TLS handshake with a node's control port needs no login. The certificate has t
 node's bundle, and the negotiated protocol tells whether its data is encrypted.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

@@ -1,7 +1,5 @@
 """The steps of `amqbroker restore`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Asks this machine's broker for its state, and stops it once the cluster can spare it."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs a command with the user, the variables and the restrictions of the broker's unit."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The systemd units of a node, and the commands that control them."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Starts or reloads a node's services, and waits until it is ready or needs another machine."""
 
-from __future__ import annotations
-
 import pwd
 import ssl
 import time

@@ -5,8 +5,6 @@ ZooKeeper. The holder keeps rewriting its name, so a version that stands still m
 died. The znode has no owner, and therefore outlasts a change of ZooKeeper's password.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

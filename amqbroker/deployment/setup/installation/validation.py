@@ -1,7 +1,5 @@
 """Tries a bundle's settings on this machine, before any of its files is replaced."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

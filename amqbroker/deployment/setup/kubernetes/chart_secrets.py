@@ -6,8 +6,6 @@ makes its holder a member. One Secret, which no pod mounts, keeps both CAs and t
 Imports are local, because `amqbroker --help` loads this module.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode, b64encode

@@ -6,8 +6,6 @@ and is restarted when the Secret changes. To keep their quorum, the servers take
 and each waits until all the others are serving.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import socket

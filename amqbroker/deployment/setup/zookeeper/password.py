@@ -4,8 +4,6 @@ That needs the old password and a quorum, which exists only once most machines h
 Each machine therefore keeps its old login in a file until it has seen the transfer succeed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """Finds, prepares and starts a ZooKeeper server, from Debian's package or Apache's archive."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys
