@@ -14,7 +14,7 @@ def test_every_option_declaration_is_complete():
         assert option.policy_noun or not option.operator_merge_rule, name
         assert option.section in table.SECTIONS, name
         assert option.help_text.endswith("."), name
-        if option.effect != table.NEVER and option.values.unit in ("milliseconds", "bytes"):
+        if option.effect != table.Effect.NEVER and option.values.unit in ("milliseconds", "bytes"):
             assert option.values.unit in option.help_text, name
         if option.argument_types and option.validate_argument and option.values.choices:
             assert option.values.reason, f"{name}: an invalid choice needs an error reason"

@@ -14,13 +14,11 @@ from amqbroker.management.errors import Reason
 from amqbroker.management.lookup import is_text
 from amqbroker.management.values import overlong_name
 from amqbroker.queue_options import (
-    ALWAYS,
-    BOOLEAN,
-    IN_CLUSTER,
-    INTEGER,
     OPERATOR_POLICY_KEYS,
     POLICY_KEYS,
     AllowedValues,
+    Effect,
+    ValueKind,
 )
 from amqbroker.queues.rules.arguments import NO_RETRY, RATE_OF_BURST, unused_cache_limit
 from amqbroker.text.patterns import Pattern, PatternError
@@ -35,7 +33,7 @@ MIRRORING_KEYS: Final = tuple(key for key in POLICY_KEYS if key.startswith("ha-"
 def has_effect(key: str, *, in_cluster: bool) -> bool:
     """Return whether a known policy key has any effect on a clustered or a standalone node."""
     effect = POLICY_KEYS[key].effect
-    return effect == ALWAYS or (in_cluster and effect == IN_CLUSTER)
+    return effect == Effect.ALWAYS or (in_cluster and effect == Effect.IN_CLUSTER)
 
 
 def is_only_for_user_policies(key: str) -> bool:
@@ -78,10 +76,10 @@ def _accepts(values: AllowedValues, value: object) -> bool:
     if values.choices:
         # Compare types too, because True == 1 == 1.0.
         return type(value) is type(values.choices[0]) and value in values.choices
-    if values.kind == INTEGER:
+    if values.kind == ValueKind.INTEGER:
         maximum = INTEGER_MAX if values.maximum is None else values.maximum
         return type(value) is int and (values.minimum or 0) <= value <= maximum
-    if values.kind == BOOLEAN:
+    if values.kind == ValueKind.BOOLEAN:
         return isinstance(value, bool)
     if values.pattern:
         return isinstance(value, str) and re.fullmatch(values.pattern, value) is not None

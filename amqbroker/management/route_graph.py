@@ -9,6 +9,7 @@ The methods that may visit many objects are generators, whose callers may pause 
 """
 
 from collections.abc import Generator, Iterable, Iterator, Sequence
+from enum import StrEnum
 from typing import Final, NamedTuple, final
 
 from amqbroker.core.vhost import VirtualHost
@@ -27,11 +28,16 @@ from amqbroker.transfer.link_ends import DESTINATION, SOURCE, LinkObject
 
 type Paced[T] = Generator[None, None, T]
 
-# The kinds of routes, each with its description.
-DEAD_LETTERS: Final = "the dead letters"
-ALTERNATE: Final = "the unroutable messages"
-DELAYED: Final = "the delayed messages"
-FORWARDED: Final = "the messages"
+
+class RouteKind(StrEnum):
+    """The kinds of routes, each with its description."""
+
+    DEAD_LETTERS = "the dead letters"
+    ALTERNATE = "the unroutable messages"
+    DELAYED = "the delayed messages"
+    FORWARDED = "the messages"
+
+
 NOUNS: Final = {QUEUE: "queue", EXCHANGE: "exchange"}
 # A route through the default exchange without a key may lead to any queue.
 ANY_QUEUE: Final = ""
@@ -40,7 +46,7 @@ ANY_QUEUE: Final = ""
 class Route(NamedTuple):
     """The messages that an object sends to an exchange. Without a `key`, each keeps its own."""
 
-    kind: str
+    kind: RouteKind
     exchange: str
     key: str | None = None
 
@@ -99,8 +105,8 @@ class RouteGraph:
         if exchange is None or source.name == DEFAULT_EXCHANGE:
             return []
         alternate = self.alternate(exchange)
-        routes = [] if alternate is None else [Route(ALTERNATE, alternate)]
-        return [*routes, Route(DELAYED, source.name)] if exchange.delays else routes
+        routes = [] if alternate is None else [Route(RouteKind.ALTERNATE, alternate)]
+        return [*routes, Route(RouteKind.DELAYED, source.name)] if exchange.delays else routes
 
     def distinct_sources(self) -> Iterator[tuple[Destination, int]]:
         """Yield one of the broker's objects for each route, with the number that share it."""
@@ -114,7 +120,7 @@ class RouteGraph:
     def routes_of_link(self, use: LinkObject) -> list[Route]:
         """Return the route that begins at one of the `link_ends`, if any."""
         is_published_to = use.kind == EXCHANGE and use.role == DESTINATION
-        return [Route(FORWARDED, use.name, use.key)] if is_published_to else []
+        return [Route(RouteKind.FORWARDED, use.name, use.key)] if is_published_to else []
 
     def title_of(self, link: Link) -> str:
         """Name a link for a reader who may have access to no other virtual host."""
@@ -152,7 +158,7 @@ class RouteGraph:
         self, route: Route, keys: Sequence[str] | None, headers: Table | None, found: Reach
     ) -> Iterator[None]:
         # As an alternate or a bound exchange, the default exchange routes nothing.
-        if route.exchange == DEFAULT_EXCHANGE and route.kind != ALTERNATE:
+        if route.exchange == DEFAULT_EXCHANGE and route.kind != RouteKind.ALTERNATE:
             named = [ANY_QUEUE] if keys is None else filter(self._receives, keys)
             found.queues = dict.fromkeys(named)
         pending = [route.exchange]
@@ -214,7 +220,9 @@ class RouteGraph:
 
 def dead_letter_routes(rules: Rules) -> list[Route]:
     exchange = rules.dead_letter_exchange
-    return [] if exchange is None else [Route(DEAD_LETTERS, exchange, rules.dead_letter_key)]
+    return (
+        [] if exchange is None else [Route(RouteKind.DEAD_LETTERS, exchange, rules.dead_letter_key)]
+    )
 
 
 def passes_on(rules: Rules) -> bool:

@@ -132,7 +132,7 @@ def use_extensions(ours):
             if key == "x-delivery-limit"
             else value_of(option)
         )
-        for kind in option.argument_types if option.origin == options.RABBITMQ else ():
+        for kind in option.argument_types if option.origin == options.Origin.RABBITMQ else ():
             queue = {"durable": True, "arguments": {key: value, "x-queue-type": kind}}
             # Some arguments need another one.
             ours.api.ask("PUT", f"queues/{VHOST}/{kind}.{key}", queue)
@@ -153,8 +153,8 @@ def value_of(option):
         return VALUES[option.name]
     if values is options.RATE:
         return RATE
-    if values.kind == options.CHOICE:
+    if values.kind == options.ValueKind.CHOICE:
         return values.choices[0]
-    if values.kind == options.INTEGER:
+    if values.kind == options.ValueKind.INTEGER:
         return max(values.minimum or 0, 1)
-    return True if values.kind == options.BOOLEAN else "name"
+    return True if values.kind == options.ValueKind.BOOLEAN else "name"

@@ -6,7 +6,7 @@ from pamqp.commands import Basic
 
 from amqbroker.config.model import DeadLetters
 from amqbroker.management.findings.queue_problems import problems_of
-from amqbroker.management.findings.queue_purposes import DEAD_LETTERS, WORK, purpose_of
+from amqbroker.management.findings.queue_purposes import Purpose, purpose_of
 from amqbroker.sessions.remote.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
@@ -430,6 +430,6 @@ def test_dead_letters_that_were_moved_count_as_work(ch: Channel, node: MemoryNod
     ch.declare_queue("q", arguments=route)
     ch.fill("q", b"1")
     ch.reject(ch.must_get("q").tag, requeue=False)
-    assert purpose_of(node.queue("first"), False) == DEAD_LETTERS
+    assert purpose_of(node.queue("first"), False) == Purpose.DEAD_LETTERS
     carry_out(node, begin(node, "first", "second"))
-    assert purpose_of(node.queue("second"), False) == WORK
+    assert purpose_of(node.queue("second"), False) == Purpose.WORK

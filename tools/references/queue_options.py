@@ -56,15 +56,15 @@ NOTES = {
     "written for RabbitMQ work unchanged.",
 }
 WINNERS = {
-    table.SMALLER: "smaller value wins",
-    table.SLOWER: "slower rate wins",
-    table.LARGER: "larger value wins",
-    table.ARGUMENT: "argument wins",
-    table.POLICY: "policy wins",
-    table.POLICY_IF_QUORUM: "argument wins (classic), policy wins (quorum)",
-    table.OPERATOR: "operator policy wins",
+    table.Merge.SMALLER: "smaller value wins",
+    table.Merge.SLOWER: "slower rate wins",
+    table.Merge.LARGER: "larger value wins",
+    table.Merge.ARGUMENT: "argument wins",
+    table.Merge.POLICY: "policy wins",
+    table.Merge.POLICY_IF_QUORUM: "argument wins (classic), policy wins (quorum)",
+    table.Merge.OPERATOR: "operator policy wins",
 }
-ORIGINS = {table.RABBITMQ: "RabbitMQ", table.AMQBROKER: "amqbroker"}
+ORIGINS = {table.Origin.RABBITMQ: "RabbitMQ", table.Origin.AMQBROKER: "amqbroker"}
 NONE = "\N{EN DASH}"
 
 
@@ -96,7 +96,9 @@ def _row(option: Option) -> str:
 
 
 def _precedence_row(option: Option) -> str:
-    has_conflicts = option.argument_types and option.policy_noun and option.effect != table.NEVER
+    has_conflicts = (
+        option.argument_types and option.policy_noun and option.effect != table.Effect.NEVER
+    )
     cells = [
         f"`{option.name}`",
         _argument_winner(option) if has_conflicts else NONE,
@@ -122,7 +124,7 @@ def _values(values: queue_options.AllowedValues) -> str:
         return ", ".join(f"`{choice}`" for choice in values.choices)
     if values.accepts_list:
         return f"{values.kind} or list of strings"
-    if values.kind != queue_options.INTEGER:
+    if values.kind != queue_options.ValueKind.INTEGER:
         return values.kind
     if values.maximum is None:
         return f"{values.minimum} or more"
@@ -135,11 +137,11 @@ def _argument_winner(option: Option) -> str:
     winner = WINNERS[option.merge_rule]
     # `policies.effective_value` makes this exception for streams.
     if option.name == "max-length-bytes":
-        return f"{winner} (classic, quorum), {WINNERS[table.POLICY]} (stream)"
+        return f"{winner} (classic, quorum), {WINNERS[table.Merge.POLICY]} (stream)"
     return winner
 
 
 def _operator_winner(option: Option) -> str:
-    if option.operator_merge_rule == table.SAFER:
+    if option.operator_merge_rule == table.Merge.SAFER:
         return f"`{option.values.choices[-1]}` wins"
     return WINNERS[option.operator_merge_rule] if option.operator_merge_rule else NONE

@@ -31,7 +31,7 @@ def _format_option(option: Option) -> Item:
         "queue_types": list(option.argument_types) or policy_types,
         "policy_queue_types": policy_types,
         "applies_to": "queues" if for_queues else "exchanges",
-        "operator": option.operator_merge_rule != "",
+        "operator": option.operator_merge_rule is not None,
         "changeable": option.changeable and len(option.argument_types) > 0,
         "effect": option.effect,
         "origin": option.origin,

@@ -1,6 +1,7 @@
 """The fields of a definitions document, and the kinds of their values."""
 
 import re
+from enum import StrEnum
 from typing import Final
 
 from amqbroker.management.definitions.export import (
@@ -10,7 +11,7 @@ from amqbroker.management.definitions.export import (
     PAUSED_FIELD,
     PRIORITIES_FIELD,
 )
-from amqbroker.queue_options import ARGUMENTS, BOOLEAN, POLICY_KEYS, STRING
+from amqbroker.queue_options import ARGUMENTS, POLICY_KEYS, ValueKind
 from amqbroker.releases import PROTECTION_FIELD
 
 _OWN_QUEUE_FIELDS: Final = (EARLIER_ARGUMENTS_FIELD, PRIORITIES_FIELD)
@@ -68,31 +69,37 @@ FOREIGN_KEYS: Final = {
 # Top-level keys with this prefix hold YAML anchors, as in Compose files.
 ANCHORS_PREFIX: Final = "x-"
 
-TEXT: Final = "text"
-FLAG: Final = "flag"
-ANY: Final = "any"
+
+class FieldKind(StrEnum):
+    """What the format of a definitions file expects in a field."""
+
+    TEXT = "text"
+    FLAG = "flag"
+    ANY = "any"
+
+
 _FLAGS: Final = (
     *("durable", "auto_delete", "internal", "tracing"),
     *(PAUSED_FIELD, PRIORITIES_FIELD, PROTECTION_FIELD),
 )
-_OPTION_KINDS: Final = {STRING: TEXT, BOOLEAN: FLAG}
+_OPTION_KINDS: Final = {ValueKind.STRING: FieldKind.TEXT, ValueKind.BOOLEAN: FieldKind.FLAG}
 # The texts in the value of a shovel, an upstream or an operator policy.
 _PARAMETER_TEXT: Final = re.compile(
     r"(.*-)?(queue|exchange|key|name|tag|checksum|upstream|pattern)"
 )
 
 
-def kind_at(path: tuple[str, ...]) -> str:
+def kind_at(path: tuple[str, ...]) -> FieldKind:
     """Return the kind of scalar that these keys lead to. Lists do not appear in the path."""
     match path:
         case ["definitions", *rest]:  # In the body of POST /api/apply.
             return kind_at(tuple(rest))
         case [section, *_] if section not in IDENTITY_KEYS:
-            return TEXT if section.endswith("_version") else ANY
+            return FieldKind.TEXT if section.endswith("_version") else FieldKind.ANY
         case ["vhosts", "metadata", key] | [_, key]:
             if key in ("priority", "value", "arguments", "limits"):
-                return ANY
-            return FLAG if key in _FLAGS else TEXT
+                return FieldKind.ANY
+            return FieldKind.FLAG if key in _FLAGS else FieldKind.TEXT
         case ["queues" | "exchanges", "arguments", key]:
             option = ARGUMENTS.get(key) or (
                 POLICY_KEYS[key] if key == "alternate-exchange" else None
@@ -100,11 +107,15 @@ def kind_at(path: tuple[str, ...]) -> str:
         case ["policies", "definition", key] | ["parameters", "value", "definition", key]:
             option = POLICY_KEYS.get(key)
         case ["parameters", "value", key] if _PARAMETER_TEXT.fullmatch(key):
-            return TEXT
+            return FieldKind.TEXT
         case ["parameters", "value", table, key] if table.endswith("publish-properties"):
-            return ANY if key in ("delivery_mode", "priority", "timestamp") else TEXT
+            return (
+                FieldKind.ANY
+                if key in ("delivery_mode", "priority", "timestamp")
+                else FieldKind.TEXT
+            )
         case ["parameters", "value", table, key] if table.endswith("-args"):
             option = ARGUMENTS.get(key)
         case _:
-            return ANY
-    return ANY if option is None else _OPTION_KINDS.get(option.values.kind, ANY)
+            return FieldKind.ANY
+    return FieldKind.ANY if option is None else _OPTION_KINDS.get(option.values.kind, FieldKind.ANY)

@@ -9,7 +9,7 @@ The CLI uses this module, so it must not import the broker.
 
 from typing import Any, Final
 
-from amqbroker.queue_options import AMQBROKER, CLASSIC, POLICY_KEYS, QUORUM, STREAM
+from amqbroker.queue_options import CLASSIC, POLICY_KEYS, QUORUM, STREAM, Origin
 from amqbroker.queues.rules.policies import (
     ALL,
     CLASSIC_QUEUES,
@@ -53,7 +53,7 @@ def as_in_rabbitmq(policy: Item, version: Version) -> list[Item]:
     definition = policy.get("definition")
     # RabbitMQ refuses a policy with one of amqbroker's keys, so that was written for amqbroker.
     if not isinstance(definition, dict) or any(
-        key in POLICY_KEYS and POLICY_KEYS[key].origin == AMQBROKER for key in definition
+        key in POLICY_KEYS and POLICY_KEYS[key].origin == Origin.AMQBROKER for key in definition
     ):
         return [policy]
     targets = rabbitmq_targets(policy, version)

@@ -18,7 +18,7 @@ from amqbroker.management.definitions.policy_targets import (
     policy_of,
     rabbitmq_targets,
 )
-from amqbroker.queue_options import AMQBROKER, CLASSIC, POLICY_KEYS
+from amqbroker.queue_options import CLASSIC, POLICY_KEYS, Origin
 from amqbroker.queues.rules.policies import QUEUES
 from amqbroker.rabbitmq_versions import (
     HAS_MODULUS_HASH,
@@ -38,7 +38,7 @@ type Item = dict[str, Any]
 
 # The keys of policies, limits and parameters that no supported version accepts.
 _UNKNOWN_KEYS: Final = (
-    *(key for key, option in POLICY_KEYS.items() if option.origin == AMQBROKER),
+    *(key for key, option in POLICY_KEYS.items() if option.origin == Origin.AMQBROKER),
     *PUBLISH_LIMITS,
     *("ha-policy", "src-resume-offset", "src-resume-checksum", "src-rest-after"),
     *("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange", "queue-suffix"),

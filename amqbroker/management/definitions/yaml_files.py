@@ -13,7 +13,7 @@ from typing import Any, Final, final, override
 
 import yaml
 
-from amqbroker.management.definitions.fields import FLAG, TEXT, kind_at
+from amqbroker.management.definitions.fields import FieldKind, kind_at
 from amqbroker.text.yaml_reader import QUOTE_ADVICE, Path, YamlError, YamlReader, line_of
 
 # libyaml is ten times faster, but PyYAML can be built without it.
@@ -76,12 +76,14 @@ class DefinitionsReader(YamlReader[object]):
             return text
         _check_pasted(event)
         kind = _kind_at(path)
-        if text in _NULLS and (kind is TEXT or text != "null"):
+        if text in _NULLS and (kind is FieldKind.TEXT or text != "null"):
             reason = "a value may mean nothing, or be a text: omit the key, or put it in quotes"
             raise YamlError(line_of(event), reason)
-        if (kind is FLAG and text.lower() in _FLAGS) or (kind is not TEXT and text in _BOOLEANS):
+        if (kind is FieldKind.FLAG and text.lower() in _FLAGS) or (
+            kind is not FieldKind.TEXT and text in _BOOLEANS
+        ):
             return _FLAGS[text.lower()]
-        if kind is not TEXT and _JSON_SCALAR.fullmatch(text):
+        if kind is not FieldKind.TEXT and _JSON_SCALAR.fullmatch(text):
             if _CUT_BY_COMMA.match(self.text, event.end_mark.index):
                 raise YamlError(line_of(event), "a comma ends the number: write it without commas")
             return _json_scalar(event)
@@ -159,7 +161,7 @@ def _events(value: object, path: Path) -> Iterator[yaml.Event]:
         yield _text_event(value)
     else:
         # A client may have declared a number where the broker expects a text.
-        is_plain = _kind_at(path) is not TEXT
+        is_plain = _kind_at(path) is not FieldKind.TEXT
         tag = None if is_plain else _TAG + _TAGS[type(value)]
         yield yaml.ScalarEvent(None, tag, (is_plain, False), json.dumps(value))
 

@@ -7,7 +7,7 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination
 from amqbroker.management.findings import kinds
 from amqbroker.management.link_index import link_index_of
-from amqbroker.management.route_graph import DELAYED, NOUNS, RouteGraph
+from amqbroker.management.route_graph import NOUNS, RouteGraph, RouteKind
 from amqbroker.text.formats import format_count
 
 
@@ -25,7 +25,7 @@ def dead_ends(
         named = [(Destination(kind, name or ""), 1) for kind in (QUEUE, EXCHANGE)]
         for source, count in graph.distinct_sources() if name is None else named:
             for route in graph.routes_from(source):
-                if route.kind != DELAYED and (yield from graph.ends_nowhere(route)):
+                if route.kind != RouteKind.DELAYED and (yield from graph.ends_nowhere(route)):
                     noun = NOUNS[source.kind]
                     reason = f"{route.kind} go to {graph.describe_dead_end(route)}"
                     if count > 1:

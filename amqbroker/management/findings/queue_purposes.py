@@ -6,6 +6,7 @@ docs/reference/FINDINGS.md states the rules for operators.
 """
 
 import re
+from enum import StrEnum
 from typing import Final
 
 from amqbroker.queues.dead_letters.public import (
@@ -21,12 +22,17 @@ from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics.ledger import is_for_one_client
 from amqbroker.wire.properties import headers_of
 
-WORK: Final = "work"
-DEAD_LETTERS: Final = "dead_letters"
-# The replies or task results for one client.
-REPLIES: Final = "replies"
-# Messages that are meant to expire into another queue, as in Celery's native delayed delivery.
-DELAYS: Final = "delays"
+
+class Purpose(StrEnum):
+    """What a queue's messages are."""
+
+    WORK = "work"
+    DEAD_LETTERS = "dead_letters"
+    # The replies or task results for one client.
+    REPLIES = "replies"
+    # Messages that are meant to expire into another queue, as in Celery's native delayed delivery.
+    DELAYS = "delays"
+
 
 _DEAD_LETTER_NAME: Final = re.compile(
     r"(?<![a-z])(dl[qx]|dead[-_.]?letters?|parking[-_.]?lot|parked|poison)(?![a-z])"
@@ -38,17 +44,17 @@ _DELAY_NAME: Final = re.compile(
 )
 
 
-def purpose_of(queue: Queue, held_dead_letters: bool) -> str:
+def purpose_of(queue: Queue, held_dead_letters: bool) -> Purpose:
     """Return the purpose of a queue that has ready messages and no consumers.
 
     `held_dead_letters` is the previous verdict, which stands while the newest are paged out.
     """
     rules, ends = queue.rules, _loaded_ends(queue)
     if is_for_one_client(queue):
-        return REPLIES
+        return Purpose.REPLIES
     expires = rules.message_ttl_ms != NO_LIMIT or any(entry.expires_at != 0 for entry in ends)
     if expires and is_for_delays(queue):
-        return DELAYS
+        return Purpose.DELAYS
     deaths = [_latest_death(queue, entry.message.header) for entry in ends]
     if _DEAD_LETTER_NAME.search(queue.name):
         is_parked = _is_unused(queue) or (all(deaths) if deaths else held_dead_letters)
@@ -57,7 +63,7 @@ def purpose_of(queue: Queue, held_dead_letters: bool) -> str:
         have_failed = all(reason not in ("", "expired") for reason in deaths)
         is_known = held_dead_letters or (bool(deaths) and _are_newest_loaded(queue))
         is_parked = _is_unused(queue) and have_failed and is_known
-    return DEAD_LETTERS if is_parked else WORK
+    return Purpose.DEAD_LETTERS if is_parked else Purpose.WORK
 
 
 def drops_on_purpose(queue: Queue) -> bool:

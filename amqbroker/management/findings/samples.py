@@ -10,7 +10,7 @@ from amqbroker.management.findings.queue_problems import (
     UNREAD_REPLIES_MIN,
     Problem,
 )
-from amqbroker.management.findings.queue_purposes import DELAYS, REPLIES, WORK, purpose_of
+from amqbroker.management.findings.queue_purposes import Purpose, purpose_of
 from amqbroker.queues.dead_letters.public import blocked_dead_letters
 from amqbroker.queues.diagnosis.public import REPEATS_MIN, Failures, Holds
 from amqbroker.queues.entry import QueueEntry
@@ -43,14 +43,16 @@ def sampled_problems(queue: Queue, size: int) -> Iterator[tuple[Problem, bool]]:
     ready, rules = queue.first_line().ready, queue.rules
     sample = dict.fromkeys([*ready.first(size)[:size], ready.last_appended()])
     entries = [each for each in sample if each is not None and not each.message.is_evicted()]
-    purpose = WORK if queue.consumers.all else purpose_of(queue, False)
-    if purpose == DELAYS or (purpose == REPLIES and count < UNREAD_REPLIES_MIN):
-        reason = kinds.HOLDS_DELAYS_REASON if purpose == DELAYS else kinds.HOLDS_REPLIES_REASON
+    purpose = Purpose.WORK if queue.consumers.all else purpose_of(queue, False)
+    if purpose == Purpose.DELAYS or (purpose == Purpose.REPLIES and count < UNREAD_REPLIES_MIN):
+        reason = (
+            kinds.HOLDS_DELAYS_REASON if purpose == Purpose.DELAYS else kinds.HOLDS_REPLIES_REASON
+        )
         yield Problem(kinds.UNCONSUMED, count, 0.0, oldest_ready_s(queue), reason), True
     priorities = [priority_of(each.message.header) for each in entries]
     if any(priorities) and rules.max_priority <= 0 and not queue.has_priorities:
         # Equal priorities would not change the order.
-        is_harmless = len(set(priorities)) == 1 or purpose != WORK
+        is_harmless = len(set(priorities)) == 1 or purpose != Purpose.WORK
         yield Problem(kinds.PRIORITY_IGNORED, sum(map(bool, priorities))), is_harmless
     if late := list(_late_deadlines(entries)):
         # Consumers move the head on, and never receive an expired message.

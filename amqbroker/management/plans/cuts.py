@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 from amqbroker.exchanges.base import QUEUE, Destination
 from amqbroker.management.plans.codes import CUT_ROUTE, DEAD_END
 from amqbroker.management.plans.planned_graph import PlannedGraph
-from amqbroker.management.route_graph import DELAYED, NOUNS, Paced, Reach, Route, RouteGraph
+from amqbroker.management.route_graph import NOUNS, Paced, Reach, Route, RouteGraph, RouteKind
 from amqbroker.text.formats import format_names
 
 # The queues that a change takes from a reach, which many routes may share.
@@ -70,9 +70,9 @@ def _effect(
         losses[was, reach] = [name for name in before if name not in reached or name in expiring]
     lost = losses[was, reach]
     # The consumers of a delayed exchange may bind their queues while the messages wait.
-    is_new_dead_end = old != new and new.kind != DELAYED
+    is_new_dead_end = old != new and new.kind != RouteKind.DELAYED
     if all(name in expiring for name in reached) and (before or is_new_dead_end):
-        code = CUT_ROUTE if new.kind == DELAYED else DEAD_END
+        code = CUT_ROUTE if new.kind == RouteKind.DELAYED else DEAD_END
         if reached:
             return code, f"go only to {format_names('queue', list(reached))}, which will expire"
         return code, f"go to {after.describe_dead_end(new, 'would be')}"

@@ -12,10 +12,10 @@ from amqbroker.management.plans.letters import DUE, OVERFLOW, WAITING, Letters
 from amqbroker.management.plans.losses import Loss, Stake
 from amqbroker.management.plans.planned_graph import PlannedGraph
 from amqbroker.management.route_graph import (
-    DEAD_LETTERS,
     Paced,
     Route,
     RouteGraph,
+    RouteKind,
     dead_letter_routes,
     passes_on,
 )
@@ -182,7 +182,7 @@ def _targets(
     if exchange is None:
         return []
     keys, headers = letters.keys if key is None else [key], letters.headers()
-    reach = yield from graph.follow(Route(DEAD_LETTERS, exchange), keys, headers)
+    reach = yield from graph.follow(Route(RouteKind.DEAD_LETTERS, exchange), keys, headers)
     found = []
     for first in (name for name in reach.queues if name not in letters.died_in):
         pending, seen = [(first, keys)], {first, *letters.died_in}

@@ -28,7 +28,7 @@ from amqbroker.management.plans.plan import Item, Place, Step, identity_of
 from amqbroker.management.plans.planned_graph import PlannedGraph
 from amqbroker.management.plans.route_keys import RouteKeys
 from amqbroker.management.plans.traffic import ANY_KEY, Traffic
-from amqbroker.management.route_graph import DELAYED, NOUNS, Route
+from amqbroker.management.route_graph import NOUNS, Route, RouteKind
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.policies import Policy
@@ -391,7 +391,7 @@ class _VhostPruning:
                 yield from self._keep_policy(policy, f"{title} needs it")
         for route in routes:
             reason = f"{route.kind} of {title} may need it"
-            if route.kind == DELAYED:
+            if route.kind == RouteKind.DELAYED:
                 yield from self._keep_delayed(route, reason, needs)
                 continue
             is_queue = target.kind == QUEUE

@@ -14,13 +14,12 @@ from amqbroker.exchanges.base import Table, freeze
 from amqbroker.exchanges.terms import field_type, term
 from amqbroker.queue_options import (
     ARGUMENTS,
-    BOOLEAN,
     ID_HEADERS_MAX,
-    INTEGER,
     QUORUM,
     RATE,
     UNTIL_FINISHED_MODE,
     AllowedValues,
+    ValueKind,
     age_ms,
     per_second,
 )
@@ -152,11 +151,13 @@ def value_error(values: AllowedValues, value: object) -> str:
         return ""
     if values is RATE:
         return "" if per_second(value) > 0 else f'"expected {values.description}"'
-    if values.kind == INTEGER or (values.choices and isinstance(values.choices[0], int)):
+    if values.kind == ValueKind.INTEGER or (values.choices and isinstance(values.choices[0], int)):
         reason = _integer_error(values, value)
         if reason:
             return reason
-    elif not (isinstance(value, bool) if values.kind == BOOLEAN else isinstance(value, str)):
+    elif not (
+        isinstance(value, bool) if values.kind == ValueKind.BOOLEAN else isinstance(value, str)
+    ):
         return _wrong_type_reason(value)
     if values.pattern and re.fullmatch(values.pattern, str(value)) is None:
         return values.reason

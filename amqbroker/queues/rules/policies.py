@@ -18,16 +18,10 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import (
-    LARGER,
-    OPERATOR,
     OPERATOR_POLICY_KEYS,
     OPTIONS,
-    POLICY,
-    POLICY_IF_QUORUM,
     POLICY_KEYS,
-    SAFER,
-    SLOWER,
-    SMALLER,
+    Merge,
     per_second,
 )
 from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE, QueueType
@@ -178,14 +172,14 @@ def effective_definition(policy: Policy | None, operator_policy: Policy | None) 
     for key, value in operator_policy.definition.items():
         policy_value = merged.get(key)
         option = OPERATOR_POLICY_KEYS.get(key)
-        rule = OPERATOR if option is None else option.operator_merge_rule
-        if rule == SMALLER and isinstance(policy_value, int) and isinstance(value, int):
+        rule = Merge.OPERATOR if option is None else option.operator_merge_rule
+        if rule == Merge.SMALLER and isinstance(policy_value, int) and isinstance(value, int):
             merged[key] = _stricter_limit(policy_value, value)
-        elif rule == LARGER and isinstance(policy_value, int) and isinstance(value, int):
+        elif rule == Merge.LARGER and isinstance(policy_value, int) and isinstance(value, int):
             merged[key] = max(policy_value, value)
-        elif rule == SLOWER:
+        elif rule == Merge.SLOWER:
             merged[key] = _slower_rate(policy_value, value)
-        elif rule != SAFER or policy_value != OPTIONS[key].values.choices[-1]:
+        elif rule != Merge.SAFER or policy_value != OPTIONS[key].values.choices[-1]:
             merged[key] = value
     return merged
 
@@ -205,17 +199,17 @@ def effective_value(
         return None
     if queue_type.retains_messages and name == "max-length-bytes":
         return declared if from_policy is None else from_policy
-    if option.merge_rule == SMALLER:
+    if option.merge_rule == Merge.SMALLER:
         limits = [
             value
             for value in (declared, from_policy)
             if isinstance(value, int) and not isinstance(value, bool)
         ]
         return _stricter_limit(limits[0], limits[-1]) if limits else None
-    if option.merge_rule == SLOWER:
+    if option.merge_rule == Merge.SLOWER:
         return _slower_rate(declared, from_policy)
-    if option.merge_rule == POLICY or (
-        option.merge_rule == POLICY_IF_QUORUM and queue_type.prefers_policy
+    if option.merge_rule == Merge.POLICY or (
+        option.merge_rule == Merge.POLICY_IF_QUORUM and queue_type.prefers_policy
     ):
         return declared if from_policy is None else from_policy
     return from_policy if declared is None else declared

@@ -14,6 +14,7 @@ of MESSAGE_CHANNEL to their queue.
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from enum import StrEnum
 from typing import TYPE_CHECKING, Final, final
 
 from librt.strings import BytesWriter
@@ -51,14 +52,17 @@ _AFTER_PASSWORD: Final = re.compile(r"(?is)(?<=\bpassword[ :=]).+")
 # The credentials for a URI that has none, as in RabbitMQ.
 DEFAULT_LOGIN: Final = "guest"
 
-# Connection states. The three that follow CONNECTING are named after the expected method.
-CONNECTING: Final = "connecting"
-START_DUE: Final = "connection.start"
-TUNE_DUE: Final = "connection.tune"
-OPEN_OK_DUE: Final = "connection.open-ok"
-OPEN: Final = "open"
-CLOSING: Final = "closing"
-CLOSED: Final = "closed"
+
+class ConnectionState(StrEnum):
+    """The three states that follow CONNECTING are named after the expected method."""
+
+    CONNECTING = "connecting"
+    START_DUE = "connection.start"
+    TUNE_DUE = "connection.tune"
+    OPEN_OK_DUE = "connection.open-ok"
+    OPEN = "open"
+    CLOSING = "closing"
+    CLOSED = "closed"
 
 
 def client_properties(connection_name: str, is_link: bool = True) -> FieldTable:
@@ -91,7 +95,7 @@ class LinkConnection:
         """Create the connection. It calls `wake` whenever the link has to inspect it."""
         self.uri = uri
         self.name = name
-        self.state = CONNECTING
+        self.state = ConnectionState.CONNECTING
         # The reason why the connection failed; "" if it is alive or was closed deliberately.
         self.error = ""
         # The reply code with which the server has closed the message channel or the connection.
@@ -131,22 +135,22 @@ class LinkConnection:
 
     @property
     def is_closed(self) -> bool:
-        return self.state == CLOSED
+        return self.state == ConnectionState.CLOSED
 
     @property
     def is_idle(self) -> bool:
         """Whether the connection is open and can run a script."""
-        return self.state == OPEN and self._script is None
+        return self.state == ConnectionState.OPEN and self._script is None
 
     # Transport.
 
     def on_connected(self, password: str | None = None) -> None:
         """Start the handshake. `password` is the content of the URI's `password_file`."""
-        if self.state == CONNECTING:
+        if self.state == ConnectionState.CONNECTING:
             if password is not None:
                 self._password = password
             self.outbox.write_reply(PROTOCOL_HEADER)
-            self.state = START_DUE
+            self.state = ConnectionState.START_DUE
             self._waiting_s = 0.0
             self._wake()
 
@@ -165,15 +169,15 @@ class LinkConnection:
         commands = self._parser.receive(data)
         index = 0
         while not self.is_closed:
-            if self.state == OPEN and self._has_subscribed:
+            if self.state == ConnectionState.OPEN and self._has_subscribed:
                 index = self._traffic.receive(commands, index)
-            elif self.state == OPEN and not self._is_source:
+            elif self.state == ConnectionState.OPEN and not self._is_source:
                 index = self._traffic.confirm(commands, index)
             if index == len(commands):
                 break
             self._handle(commands[index])
             index += 1
-        if self._parser.error is not None and self.state == START_DUE:
+        if self._parser.error is not None and self.state == ConnectionState.START_DUE:
             self.fail("it does not speak AMQP 0-9-1: check the port, and whether it needs amqps")
         elif self._parser.error is not None:
             self.fail(f"it sent invalid data: {self._parser.error.reply_text}")
@@ -181,7 +185,11 @@ class LinkConnection:
 
     def on_lost(self, reason: str) -> None:
         """Handle a transport that has failed or closed. `reason` is "" for an end of stream."""
-        if self.state in (START_DUE, TUNE_DUE, OPEN_OK_DUE):
+        if self.state in (
+            ConnectionState.START_DUE,
+            ConnectionState.TUNE_DUE,
+            ConnectionState.OPEN_OK_DUE,
+        ):
             reason = f"{reason or 'it closed the connection'} before sending {self.state}"
         self.fail(reason or "it closed the connection")
 
@@ -196,7 +204,7 @@ class LinkConnection:
 
     def must_pause(self) -> bool:
         """Return whether the transport must stop reading."""
-        return self._is_source and self.state == OPEN and self._traffic.is_full()
+        return self._is_source and self.state == ConnectionState.OPEN and self._traffic.is_full()
 
     # Link.
 
@@ -217,10 +225,10 @@ class LinkConnection:
         if not self.must_pause():
             self._silent_s += seconds
             self._waiting_s += seconds
-        if self.state == CONNECTING:
+        if self.state == ConnectionState.CONNECTING:
             if self._waiting_s > self.uri.connect_timeout_s:
                 self.fail(f"no connection within {self.uri.connect_timeout_s:g} s")
-        elif self.state != OPEN:
+        elif self.state != ConnectionState.OPEN:
             timeout_s = min(REPLY_TIMEOUT_S, self.uri.connect_timeout_s)
             if self._waiting_s > timeout_s:
                 self.fail(f"it did not send {self.state} within {timeout_s:g} s")
@@ -233,23 +241,23 @@ class LinkConnection:
 
     def close(self) -> None:
         """Start a graceful close, which is complete when the server has replied."""
-        if self.state == OPEN:
+        if self.state == ConnectionState.OPEN:
             self._send(0, m.ConnectionClose(REPLY_SUCCESS, "the link is stopping", 0, 0))
-            self.state = CLOSING
-        elif self.state != CLOSING:
+            self.state = ConnectionState.CLOSING
+        elif self.state != ConnectionState.CLOSING:
             self.abort()
 
     def abort(self) -> None:
         """Close the connection without waiting for the server."""
-        if self.state == OPEN:
+        if self.state == ConnectionState.OPEN:
             self.close()
-        self.state = CLOSED
+        self.state = ConnectionState.CLOSED
         self._script = self._request = None
         self._wake()
 
     def fail(self, reason: str) -> None:
         """Abort the connection and record why, unless it was closing anyway."""
-        if self.state not in (CLOSING, CLOSED):
+        if self.state not in (ConnectionState.CLOSING, ConnectionState.CLOSED):
             self.error = self._presentable(reason)
         self.abort()
 
@@ -263,9 +271,9 @@ class LinkConnection:
     def _handle(self, command: object) -> None:
         if isinstance(command, Method) and command.channel == 0:
             self._handle_connection_method(command.frame)
-        elif self.state == CLOSING:
+        elif self.state == ConnectionState.CLOSING:
             return
-        elif isinstance(command, Method) and self.state == OPEN:
+        elif isinstance(command, Method) and self.state == ConnectionState.OPEN:
             self._handle_channel_method(command.channel, command.frame)
         elif isinstance(command, Ack):
             self.fail("it confirmed a message that was not sent")
@@ -275,17 +283,21 @@ class LinkConnection:
     def _handle_connection_method(self, frame: Frame) -> None:
         if isinstance(frame, m.ConnectionClose):
             code = frame.reply_code or 0
-            text = self._login_refusal(code) if self.state == TUNE_DUE else frame.reply_text
+            text = (
+                self._login_refusal(code)
+                if self.state == ConnectionState.TUNE_DUE
+                else frame.reply_text
+            )
             self._on_closed_by_server(RefusedError(code, text))
-        elif self.state == CLOSING:
+        elif self.state == ConnectionState.CLOSING:
             if isinstance(frame, m.ConnectionCloseOk):
                 self.abort()
-        elif isinstance(frame, m.ConnectionStart) and self.state == START_DUE:
+        elif isinstance(frame, m.ConnectionStart) and self.state == ConnectionState.START_DUE:
             self._log_in(frame)
-        elif isinstance(frame, m.ConnectionTune) and self.state == TUNE_DUE:
+        elif isinstance(frame, m.ConnectionTune) and self.state == ConnectionState.TUNE_DUE:
             self._tune(frame)
-        elif isinstance(frame, m.ConnectionOpenOk) and self.state == OPEN_OK_DUE:
-            self.state = OPEN
+        elif isinstance(frame, m.ConnectionOpenOk) and self.state == ConnectionState.OPEN_OK_DUE:
+            self.state = ConnectionState.OPEN
             self._send(CONTROL_CHANNEL, m.ChannelOpen())
             self._send(MESSAGE_CHANNEL, m.ChannelOpen())
         elif isinstance(frame, m.ConnectionBlocked):
@@ -309,7 +321,7 @@ class LinkConnection:
             self.missing.add((kind, name))
             self.has_found_missing = True
             self._send(0, m.ConnectionCloseOk())
-            self.state = CLOSED
+            self.state = ConnectionState.CLOSED
             self.abort()
             return
         if self._script is not None:
@@ -317,9 +329,9 @@ class LinkConnection:
                 self._script.throw(error)
         self._send(0, m.ConnectionCloseOk())
         self.close_code = error.code
-        if self.state != CLOSING:
+        if self.state != ConnectionState.CLOSING:
             self.error = self._presentable(str(error)) or "it closed the connection"
-        self.state = CLOSED
+        self.state = ConnectionState.CLOSED
         self.abort()
 
     def _log_in(self, start: m.ConnectionStart) -> None:
@@ -332,7 +344,7 @@ class LinkConnection:
         response = f"\0{user}\0{self._password}" if mechanism == "PLAIN" else ""
         properties = client_properties(self.name, self._traffic.is_link())
         self._send(0, m.ConnectionStartOk(properties, mechanism, response))
-        self.state = TUNE_DUE
+        self.state = ConnectionState.TUNE_DUE
 
     def _tune(self, offer: m.ConnectionTune) -> None:
         if 0 < offer.frame_max < frames.FRAME_SIZE_MIN or 0 < offer.channel_max < CHANNELS_NEEDED:
@@ -348,7 +360,7 @@ class LinkConnection:
 
     def _open(self) -> None:
         self._send(0, m.ConnectionOpen(self.uri.vhost))
-        self.state = OPEN_OK_DUE
+        self.state = ConnectionState.OPEN_OK_DUE
 
     def _handle_channel_method(self, channel: int, frame: Frame) -> None:
         request = self._request

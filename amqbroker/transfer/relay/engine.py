@@ -22,7 +22,7 @@ from amqbroker.sessions.client import Client
 from amqbroker.transfer.link_ends import hand_over_queue
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.ends import Transports
-from amqbroker.transfer.relay.link import FINISHED, Link
+from amqbroker.transfer.relay.link import Link, Phase
 from amqbroker.transfer.relay.local import Disconnect
 from amqbroker.transfer.relay.progress import saved_progress
 from amqbroker.transfer.relay.rights import LinkAuthenticator
@@ -299,10 +299,10 @@ class Relay:
             del self._awake[link]
         has_finished_links = False
         for link in links:
-            if link.phase != FINISHED:
+            if link.phase != Phase.FINISHED:
                 link.step()
                 self.deadline = min(self.deadline, link.deadline)
-            has_finished_links = has_finished_links or link.phase == FINISHED
+            has_finished_links = has_finished_links or link.phase == Phase.FINISHED
         if has_finished_links:
             self._place_links()
 
@@ -389,7 +389,7 @@ class Relay:
         for link_id, link in list(self._links.items()):
             spec = self._specs.get(link_id)
             is_wanted = spec == link.spec and self._runs_on_this_node(link.spec)
-            if link.phase != FINISHED:
+            if link.phase != Phase.FINISHED:
                 if not is_wanted:
                     is_paused = spec is not None and spec.is_paused and not self._is_shutting_down
                     is_removed = spec is None or not link.spec.is_continued_by(spec)

@@ -15,13 +15,14 @@ made in `step`, which runs at most once per turn.
 
 import math
 from collections.abc import Callable
+from enum import StrEnum
 from typing import Final, final
 
 from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
 from amqbroker.queues.limits.public import UNLIMITED
 from amqbroker.runtime import log
 from amqbroker.runtime.throttles import LogThrottle
-from amqbroker.transfer.relay.connection import OPEN, LinkConnection
+from amqbroker.transfer.relay.connection import ConnectionState, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
 from amqbroker.transfer.relay.intake import Intake
 from amqbroker.transfer.relay.progress import ProgressWriter, saved_progress
@@ -47,14 +48,19 @@ REFUSAL_RETRY_S: Final = 60.0
 # The shortest interval between log lines about a link that alternates between running and blocked.
 LOG_INTERVAL_S: Final = 10.0
 
-# The phases of a link's life cycle.
-ACTIVE: Final = "active"
-DRAINING: Final = "draining"
-CLEANING_UP: Final = "cleaning up"
-CLOSING: Final = "closing"
-FINISHED: Final = "finished"
+
+class Phase(StrEnum):
+    """The phases of a link's life cycle."""
+
+    ACTIVE = "active"
+    DRAINING = "draining"
+    CLEANING_UP = "cleaning up"
+    CLOSING = "closing"
+    FINISHED = "finished"
+
+
 # The longest time that a stopping link spends in the last phases.
-PHASE_TIMEOUTS_S: Final = {CLEANING_UP: 10.0, CLOSING: 2.0}
+PHASE_TIMEOUTS_S: Final = {Phase.CLEANING_UP: 10.0, Phase.CLOSING: 2.0}
 # How long a draining link waits without progress, if messages are in flight and if none are. A
 # paused link waits without a limit.
 IN_FLIGHT_PATIENCE_S: Final = 60.0
@@ -89,7 +95,7 @@ class Link:
     ) -> None:
         """Create the link. Calling `wake` schedules a call to `step`."""
         self.spec = spec
-        self.phase = ACTIVE
+        self.phase = Phase.ACTIVE
         # Whether the link has stopped itself because an end failed and must not reconnect.
         self.has_given_up = False
         # The time at which the link needs a step even if no input arrives.
@@ -146,15 +152,15 @@ class Link:
         self._destination.read()
         self._note_progress()
         self._release_closed_ends()
-        if self.phase == ACTIVE:
+        if self.phase == Phase.ACTIVE:
             self._tend_destination()
             self._tend_source()
         self._move_messages()
         self._follow_stream()
-        if self.phase == ACTIVE:
+        if self.phase == Phase.ACTIVE:
             self._update_state()
             self._stop_if_done()
-        if self.phase != ACTIVE:
+        if self.phase != Phase.ACTIVE:
             self._continue_stopping()
         self._destination.flush()
         self._source.flush()
@@ -179,7 +185,7 @@ class Link:
 
     def _is_idle(self) -> bool:
         """Return whether the link runs, has no messages, and has nothing to do without input."""
-        if self.phase != ACTIVE or self._state != RUNNING or self._window.count() > 0:
+        if self.phase != Phase.ACTIVE or self._state != RUNNING or self._window.count() > 0:
             return False
         driver, intake = self.driver, self.intake
         if driver.stream_position is not None or driver.follows_demand or intake.is_fragile:
@@ -205,7 +211,7 @@ class Link:
     def stop(self, is_removed: bool = False, is_paused: bool = False) -> None:
         """Stop gracefully, because the link was removed, paused, changed or moved."""
         self._is_patient = is_paused
-        if self.phase == ACTIVE:
+        if self.phase == Phase.ACTIVE:
             # Ask for the script now, to avoid connecting if the driver has nothing to clean up.
             script = self.driver.clean_up_source(Peer(self._source.uri, {}), False)
             self._needs_clean_up = is_removed and script is not None
@@ -213,7 +219,7 @@ class Link:
             if self._destination.uri.is_local and not self._is_refused:
                 # Deleting a local destination queue moves the link. Connecting declares it again.
                 self._destination.retry_at = 0.0
-            self._enter(DRAINING)
+            self._enter(Phase.DRAINING)
 
     def abort(self) -> None:
         """Close both ends immediately. The source redelivers the messages in the window."""
@@ -222,7 +228,7 @@ class Link:
                 end.connection.abort()
         self._release_closed_ends()
         self._saving.pop(self.wake, None)
-        self._enter(FINISHED)
+        self._enter(Phase.FINISHED)
 
     def has_reached_limit(self) -> bool:
         """Return whether the link has moved the number of messages that its limit specifies."""
@@ -344,12 +350,12 @@ class Link:
         may_start = destination is not None and not (
             self.intake.is_fragile and destination.blocked_reason
         )
-        return self.intake.next_script(source, self.phase == ACTIVE, may_start)
+        return self.intake.next_script(source, self.phase == Phase.ACTIVE, may_start)
 
     def _next_source_script(self, connection: LinkConnection) -> Script[None] | None:
         if (script := self._next_consumer_script(connection)) is not None:
             return script
-        if self._needs_source_update and self.phase == ACTIVE:
+        if self._needs_source_update and self.phase == Phase.ACTIVE:
             self._needs_source_update = False
             if (script := self.driver.update_source()) is not None:
                 return script
@@ -384,22 +390,26 @@ class Link:
     def _move_messages(self) -> None:
         window = self._window
         source, destination = self._source.connection, self._destination.connection
-        if source is None or source.state != OPEN:
+        if source is None or source.state != ConnectionState.OPEN:
             return
         if self._saving_count is None:
             window.release()
         if source.outbox.size() < OUTBOX_BYTES_MAX:
             self._acknowledge(source)
-        if destination is None or destination.state != OPEN or not self._destination.is_ready:
+        if (
+            destination is None
+            or destination.state != ConnectionState.OPEN
+            or not self._destination.is_ready
+        ):
             return
-        if self.phase == ACTIVE or self._must_finish_window():
+        if self.phase == Phase.ACTIVE or self._must_finish_window():
             self._retry_when_due(destination)
             is_amqbroker = destination.peer.supports_link_ids
             window.send(destination.outbox, destination.payload_size_max, is_amqbroker)
 
     def _acknowledge(self, source: LinkConnection) -> None:
         window = self._window
-        may_acknowledge = self.intake.may_acknowledge(source, self.phase == ACTIVE)
+        may_acknowledge = self.intake.may_acknowledge(source, self.phase == Phase.ACTIVE)
         if window.owes_ack() and self._is_count_durable() and may_acknowledge:
             window.acknowledge(source.outbox)
             self.intake.on_acknowledged()
@@ -509,7 +519,7 @@ class Link:
         if self.has_given_up or self.has_reached_limit():
             self.stop()
 
-    def _enter(self, phase: str) -> None:
+    def _enter(self, phase: Phase) -> None:
         self.phase = phase
         self.deadline = math.inf
         self._phase_ends_at = self._broker.now + PHASE_TIMEOUTS_S.get(phase, math.inf)
@@ -517,17 +527,17 @@ class Link:
 
     def _continue_stopping(self) -> None:
         is_overdue = self._broker.now >= self._phase_ends_at
-        if self.phase == DRAINING and (self._drain() or self._has_lost_patience()):
+        if self.phase == Phase.DRAINING and (self._drain() or self._has_lost_patience()):
             self._release_messages()
             if not self._needs_clean_up:
                 self._close_source()
                 return
             if self._source.connection is None:
                 self._source.connect()
-            self._enter(CLEANING_UP)
-        elif self.phase == CLEANING_UP and (self._clean_up() or is_overdue):
+            self._enter(Phase.CLEANING_UP)
+        elif self.phase == Phase.CLEANING_UP and (self._clean_up() or is_overdue):
             self._close_source()
-        elif self.phase == CLOSING and (
+        elif self.phase == Phase.CLOSING and (
             is_overdue or not (self._source.connection or self._destination.connection)
         ):
             self.abort()
@@ -535,19 +545,19 @@ class Link:
     def _close_source(self) -> None:
         if self._source.connection is not None:
             self._source.connection.close()
-        self._enter(CLOSING)
+        self._enter(Phase.CLOSING)
 
     def _must_finish_window(self) -> bool:
         """Return whether a stopping link forwards its window instead of returning it."""
         subscription = self.intake.subscription
-        if subscription is None or self.phase != DRAINING or self._is_refused:
+        if subscription is None or self.phase != Phase.DRAINING or self._is_refused:
             return False
         return self.intake.is_fragile or subscription.is_temporary
 
     def _drain(self) -> bool:
         """Continue to stop consuming and forwarding, and return whether that is complete."""
         window, source = self._window, self._source.connection
-        if source is None or source.state != OPEN:
+        if source is None or source.state != ConnectionState.OPEN:
             return window.in_flight == 0
         must_finish = self._must_finish_window()
         if must_finish and window.pending:
@@ -587,7 +597,7 @@ class Link:
         self._has_returned_messages = window.pending > 0 or window.unreadable is not None
         window.release()
         is_counted = self._save_progress() or self._limit is None
-        if source is not None and source.state == OPEN and is_counted:
+        if source is not None and source.state == ConnectionState.OPEN and is_counted:
             window.acknowledge_before_closing(source.outbox)
 
     def _clean_up(self) -> bool:

@@ -3,10 +3,7 @@
 import pytest
 
 from amqbroker.management.findings.queue_purposes import (
-    DEAD_LETTERS,
-    DELAYS,
-    REPLIES,
-    WORK,
+    Purpose,
     purpose_of,
 )
 
@@ -16,14 +13,14 @@ EXPIRING = {"x-message-ttl": 60_000, "x-dead-letter-exchange": "x"}
 @pytest.mark.parametrize(
     ("name", "arguments", "purpose"),
     [
-        ("orders", EXPIRING, WORK),
-        ("orders", {"x-expires": 60_000}, WORK),
-        ("deadlines", {}, WORK),
-        ("orders.retry", {}, WORK),
-        ("orders.dlq", {}, DEAD_LETTERS),
-        ("mail.30s", EXPIRING, DELAYS),
-        ("celery_delayed_3", EXPIRING, DELAYS),
-        ("7c9e6679-7425-40de-944b-e07fc1f90ae7", {"x-expires": 60_000}, REPLIES),
+        ("orders", EXPIRING, Purpose.WORK),
+        ("orders", {"x-expires": 60_000}, Purpose.WORK),
+        ("deadlines", {}, Purpose.WORK),
+        ("orders.retry", {}, Purpose.WORK),
+        ("orders.dlq", {}, Purpose.DEAD_LETTERS),
+        ("mail.30s", EXPIRING, Purpose.DELAYS),
+        ("celery_delayed_3", EXPIRING, Purpose.DELAYS),
+        ("7c9e6679-7425-40de-944b-e07fc1f90ae7", {"x-expires": 60_000}, Purpose.REPLIES),
     ],
 )
 def test_the_name_and_the_options_together_decide(node, ch, name, arguments, purpose):
@@ -44,13 +41,13 @@ def dead_letter_into(node, ch, target, reason):
 @pytest.mark.parametrize(
     ("name", "had_consumer", "arrivals", "purpose"),
     [
-        ("q", False, ["rejected", "rejected"], DEAD_LETTERS),
-        ("q", False, ["rejected", "published"], WORK),
-        ("q", False, ["published", "rejected"], WORK),
-        ("q", False, ["expired"], WORK),
-        ("q", True, ["rejected"], WORK),
-        ("q.dlq", True, ["rejected", "expired"], DEAD_LETTERS),
-        ("q.dlq", True, ["rejected", "published"], WORK),
+        ("q", False, ["rejected", "rejected"], Purpose.DEAD_LETTERS),
+        ("q", False, ["rejected", "published"], Purpose.WORK),
+        ("q", False, ["published", "rejected"], Purpose.WORK),
+        ("q", False, ["expired"], Purpose.WORK),
+        ("q", True, ["rejected"], Purpose.WORK),
+        ("q.dlq", True, ["rejected", "expired"], Purpose.DEAD_LETTERS),
+        ("q.dlq", True, ["rejected", "published"], Purpose.WORK),
     ],
 )
 def test_dead_letters_do_not_disguise_a_work_queue(node, ch, name, had_consumer, arrivals, purpose):

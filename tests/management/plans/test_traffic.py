@@ -7,7 +7,7 @@ from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.management.link_index import LinkIndex
 from amqbroker.management.plans.traffic import ANY_KEY, Traffic
-from amqbroker.management.route_graph import DEAD_LETTERS, Route, RouteGraph
+from amqbroker.management.route_graph import Route, RouteGraph, RouteKind
 
 
 def needed(kind, optional, declared, patterns, key=None):
@@ -24,7 +24,7 @@ def needed(kind, optional, declared, patterns, key=None):
         vhost.bind(exchange, binding(text))
     graph = RouteGraph(vhost, LinkIndex())
     traffic = Traffic(graph, {"x": list(map(binding, declared))}, lambda source, _: source == "x")
-    traffic.add(Route(DEAD_LETTERS, "amq.fanout", key), patterns, "")
+    traffic.add(Route(RouteKind.DEAD_LETTERS, "amq.fanout", key), patterns, "")
     found = set()
     while traffic.changed:
         needs = filter(None, traffic.needs(next(iter(traffic.changed))))
