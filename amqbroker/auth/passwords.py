@@ -83,7 +83,8 @@ def names_algorithm(name: str, stored: str) -> bool:
 
 def is_known_algorithm(name: str) -> bool:
     """Return whether `names_algorithm` accepts this name for some hash in RabbitMQ's formats."""
-    return name.lower().removeprefix(RABBIT_PREFIX) in ("", *RABBIT_ALGORITHMS)
+    bare = name.lower().removeprefix(RABBIT_PREFIX)
+    return bare == "" or bare in RABBIT_ALGORITHMS
 
 
 def verify(stored: str | None, password: bytes) -> bool:
