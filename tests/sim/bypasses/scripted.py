@@ -215,7 +215,9 @@ def a_damaged_leader_begins_no_bypass(_seed=0):
 
 
 def the_entry_of_a_dead_leader_stays(_seed=0):
+    """The late mirror has missed its entry, and so does not doubt its own replica."""
     cluster = Cluster()
+    cluster.without_register, cluster.late = {"c"}, {("a", "c"), ("d", "c")}
     cluster.bypass()
     cluster.kill("bd")
     cluster.advance(FAILURE_TIMEOUT_S + 2 * SWEEP_INTERVAL_S)
