@@ -35,6 +35,9 @@ _CHECKS_BY_FILE = {
         "queue-type": "the_oldest_messages_are_removed_with_age",
         "max-age": "the_oldest_messages_are_removed_with_age",
     },
+    "queues/streams/test_initial_offset.py": {
+        "stream-initial-offset": "a_consumer_of_the_empty_stream_gets_the_first_message"
+    },
     "semantics/test_retries.py": {
         "delayed-retry-type": "retry_type_selects_which_requeues_are_delayed",
         "delayed-retry-min": "retry_type_selects_which_requeues_are_delayed",
@@ -67,7 +70,7 @@ _CHECKS_BY_FILE = {
     "queues/deduplication/test_until_finished.py": {
         "deduplication-mode": "an_id_is_free_once_its_message_is_finished"
     },
-    "queues/limits/test_delivery_rate.py": {
+    "queues/rates/test_delivery_rate.py": {
         "delivery-rate": "all_consumers_share_one_burst_and_then_one_rate",
         "delivery-burst": "all_consumers_share_one_burst_and_then_one_rate",
         "group-delivery-rate": "a_throttled_group_holds_up_no_other_message",

@@ -40,4 +40,5 @@ def save_serving(broker: Broker, queue: Queue) -> None:
     queue.context.state_writers.flush(queue)
     # The final ledger comes after the writers, so that no periodic one replaces it.
     save_statistics(queue)
-    queue.notify(events.Saving())
+    if queue.is_served():
+        queue.notify(events.Saving())

@@ -212,8 +212,10 @@ class DueTimes(StateWriter):
             sync_state(self.queue)
         return bool(self._later_pages)
 
+    @override
     def close(self) -> None:
         """Leave the pages as they are, because this node no longer serves the queue."""
+        super().close()
         self._urgent_pages, self._later_pages = {}, {}
         if self.loader is not None:
             self.loader.finish()

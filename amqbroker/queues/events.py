@@ -8,7 +8,7 @@
     deleted                 Deleting, Deleted
 
 The other events can occur at any time in between. Every node sends the events for its own `Queue`
-object, also if it does not serve the queue.
+object, also if it does not serve the queue, except for `Started`, `Saving` and `Ended`.
 """
 
 from typing import TYPE_CHECKING, final
@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 class RulesChanged:
     """Create, change or remove the feature's state, as `queue.rules` requires.
 
-    `old` is the current rules if the queue is new, or if this node is about to serve it.
+    `old` is the current rules if the queue is new, or if this node is about to serve it. A part
+    that is built then has not loaded its state, and is discarded without `Ended` if another node
+    turns out to lead the queue. So it must save nothing and start no timer yet.
     """
 
     def __init__(self, old: Rules) -> None:

@@ -53,13 +53,16 @@ SUCCESSOR: Final = 256
 class Usage:
     """What features hold beside a queue's ready lists and its unacknowledged messages.
 
-    `state_bytes` is the memory for anything but messages, such as ids or token buckets.
+    `state_bytes` is the memory for anything but messages, such as ids or token buckets. Of that,
+    `id_bytes` is for deduplication ids, and `record_bytes` is included in `Memory.bytes`.
     """
 
     def __init__(self) -> None:
         self.messages: i64 = 0
         self.body_bytes: i64 = 0
         self.state_bytes: i64 = 0
+        self.id_bytes: i64 = 0
+        self.record_bytes: i64 = 0
 
 
 class Feature:
@@ -166,6 +169,10 @@ class Gate:
     @abstractmethod
     def wait(self) -> None:
         """Call `queue.wake` when there is credit again. A consumer is waiting for it."""
+
+    @abstractmethod
+    def reason(self) -> str:
+        """Return why the gate holds messages back, for an operator, or "" if it does not."""
 
     def hold_back(self) -> None:
         """Note that a message is not delivered for lack of credit."""

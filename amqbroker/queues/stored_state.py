@@ -65,7 +65,7 @@ def sync_state(queue: Queue) -> i64:
 
 
 def owns_state(queue: Queue) -> bool:
-    """Return whether the queue is durable, and this node serves it."""
+    """Return whether the queue is durable or replicated, and this node serves it."""
     return queue.line.log is not None and queue.is_served()
 
 
@@ -75,6 +75,11 @@ class StateWriter:
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
         self.is_changed = False
+        self.is_closed = False
+
+    def close(self) -> None:
+        """Write nothing more, not even the pending changes, because the part is detached."""
+        self.is_closed = True
 
     def mark_changed(self) -> None:
         """Have `write` called within WRITE_INTERVAL_S, and before a handover or a clean stop."""
@@ -134,7 +139,7 @@ class StateWriters(Job):
         has_more = False
         for writer in self._by_queue.pop(queue_id, []):
             writer.is_changed = False
-            if owns_state(writer.queue) and writer.write(budget):
+            if not writer.is_closed and owns_state(writer.queue) and writer.write(budget):
                 writer.mark_changed()
                 has_more = True
         return has_more

@@ -48,8 +48,11 @@ def check_census(broker):
     assert set(census.with_several_lines) == {q for q in queues if len(q.lines()) > 1}
     assert set(census.active) <= set(served)
     assert set(census.streams) == {queue for queue in queues if queue.stream is not None}
-    assert set(census.deduplicating) == {q for q in queues if deduplication_of(q) is not None}
+    assert {q for q in queues if deduplication_of(q) is not None} <= set(census.with_state)
+    assert set(census.with_state) <= set(queues)
     size = sum(line_bytes(queue) * len(queue.lines()) for queue in broker.all_queues())
+    usages = [queue.usage() for queue in census.with_state]
+    size += sum(each.state_bytes - each.id_bytes for each in usages)
     assert measure_usage(broker, 0).queues == size
 
 

@@ -32,7 +32,6 @@ from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.streams.public import stream_of
-from amqbroker.queues.waiting.public import Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
 from amqbroker.transfer.leases import SavedLease, leases_of
@@ -230,10 +229,7 @@ class HandoverStates:
             for entry in marked:
                 entry.line.doubt(entry.index)
         for holder in holders_of(broker, queue):
-            if isinstance(holder, Schedule):
-                marked.extend([each for each in holder.notable_entries() if each.redelivered])
-            else:
-                marked.extend(holder.redelivered_entries())
+            marked.extend(holder.entries_to_mark())
         return {
             int(line.id): marks_of(line, attach(line, led).indexes(), marked)
             for line in queue.lines()

@@ -12,11 +12,10 @@ from mypy_extensions import i64
 
 from amqbroker.core.names import queue_resource
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
-from amqbroker.queues.deduplication.public import deduplication_of
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
-    from amqbroker.queues.deduplication.public import DeduplicationCache
+    from amqbroker.queues.queue import Queue
 
 CONNECTION_BYTES: Final = 4_500
 # The memory that OpenSSL uses for one TLS connection.
@@ -65,18 +64,15 @@ class MemoryUsage:
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
-    def add_deduplication_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
-        """Add the memory of one queue's deduplication ids.
-
-        The id records were already counted as messages, so their size is subtracted from
-        `messages`.
-        """
-        size = cache.log_bytes + cache.lookup_table_bytes()
-        self.messages -= cache.log_bytes
-        self.deduplication_ids += size
-        if size > self._top_id_bytes:
-            self._top_id_bytes = size
-            self.top_deduplication_queue = queue_resource(queue, vhost)
+    def add_features(self, queue: Queue) -> None:
+        """Add the memory of one queue's features. Their records count there, not as messages."""
+        usage = queue.usage()
+        self.messages -= usage.record_bytes
+        self.queues += usage.state_bytes - usage.id_bytes
+        self.deduplication_ids += usage.id_bytes
+        if usage.id_bytes > self._top_id_bytes and queue.vhost is not None:
+            self._top_id_bytes = usage.id_bytes
+            self.top_deduplication_queue = queue_resource(queue.name, queue.vhost.name)
 
     def by_category(self) -> dict[str, int]:
         """Return the usage by category name."""
@@ -116,12 +112,15 @@ class UsageMeasurement:
         self.usage = MemoryUsage(base)
         self._broker = broker
         self._clients = broker.connections.all()
+        self._queues = list(broker.context.census.with_state)
 
     def step(self, count: int) -> bool:
-        """Add up to `count` more connections to `usage`. Return False once it is complete."""
+        """Add up to `count` more connections and queues. Return False once `usage` is complete."""
         for _ in range(min(len(self._clients), count)):
             self._clients.pop().add_memory_usage(self.usage)
-        if self._clients:
+        for _ in range(min(len(self._queues), count)):
+            self.usage.add_features(self._queues.pop())
+        if self._clients or self._queues:
             return True
         _add_shared_usage(self._broker, self.usage)
         return False
@@ -130,19 +129,16 @@ class UsageMeasurement:
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate the memory usage at once."""
     measurement = UsageMeasurement(broker, base)
-    measurement.step(len(broker.connections.all()))
+    measurement.step(len(broker.connections.all()) + len(broker.queues_by_id))
     return measurement.usage
 
 
 def _add_shared_usage(broker: Broker, usage: MemoryUsage) -> None:
-    usage.messages = broker.memory.bytes
+    usage.messages = max(usage.messages + broker.memory.bytes, 0)
     usage.unacked += broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
     usage.unacked -= broker.memory.saved_by_packing
     usage.buffers += broker.journal.encoded_bytes()
-    usage.queues = broker.context.census.queue_bytes
-    for queue in broker.context.census.deduplicating:
-        if (cache := deduplication_of(queue)) is not None and queue.vhost is not None:
-            usage.add_deduplication_ids(cache, queue.name, queue.vhost.name)
+    usage.queues += broker.context.census.queue_bytes
     for vhost in broker.vhosts.values():
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():

@@ -5,7 +5,6 @@ from typing import Final
 from amqbroker.management.findings.kinds import PAUSED
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rates.public import rate_limit_of
 from amqbroker.queues.waiting.public import MessageGroups, retries_of
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 
@@ -36,7 +35,7 @@ def idle_reason(consumer: Consumer) -> str:
     groups = queue.find(MessageGroups)
     if groups is not None and groups.blocked_count == queue.ready_count():
         return rate_limit_reason(queue) or "all ready messages are blocked by their groups"
-    if reason := stall_reason(queue) or queue_rate_reason(queue):
+    if reason := stall_reason(queue) or gate_reason(queue):
         return reason
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
         return "consumers with a higher priority are served first"
@@ -56,15 +55,15 @@ def rate_limit_reason(queue: Queue) -> str:
     """Return which rate limit holds back the queue's oldest message, or "" if none does."""
     if (groups := queue.find(MessageGroups)) is not None and groups.is_oldest_throttled():
         return group_rate_reason(queue)
-    return queue_rate_reason(queue)
+    return gate_reason(queue)
 
 
-def queue_rate_reason(queue: Queue) -> str:
-    """Return that the rate limit of the whole queue holds messages back, or "" if it does not."""
-    limit = rate_limit_of(queue)
-    if limit is None or not limit.holds_back():
-        return ""
-    return f"the rate limit of {limit.rate.text} is reached"
+def gate_reason(queue: Queue) -> str:
+    """Return why a gate, such as the queue's rate limit, holds messages back, or ""."""
+    for gate in [] if queue.serving is None else queue.serving.gates:
+        if reason := gate.reason():
+            return reason
+    return ""
 
 
 def group_rate_reason(queue: Queue) -> str:

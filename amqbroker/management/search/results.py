@@ -3,8 +3,8 @@
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
 from amqbroker.management.findings.idle_consumers import (
+    gate_reason,
     group_rate_reason,
-    queue_rate_reason,
     stall_reason,
 )
 from amqbroker.management.findings.queue_purposes import is_for_delays
@@ -104,7 +104,7 @@ def _why_ready(queue: Queue) -> str:
         return "waits because the queue is paused"
     if queue.is_suspended:
         return "waits because too many retries or dead letters have suspended deliveries"
-    if reason := stall_reason(queue) or queue_rate_reason(queue):
+    if reason := stall_reason(queue) or gate_reason(queue):
         return f"waits because {reason}"
     if not queue.consumers.all:
         return "waits because the queue has no consumers"

@@ -49,7 +49,10 @@ class Deduplication(Feature):
     @override
     def add_usage(self, queue: Queue, usage: Usage) -> None:
         if (cache := deduplication_of(queue)) is not None:
-            usage.state_bytes += cache.log_bytes + cache.lookup_table_bytes()
+            size = cache.log_bytes + cache.lookup_table_bytes()
+            usage.state_bytes += size
+            usage.id_bytes += size
+            usage.record_bytes += cache.log_bytes
 
     @override
     def unlisted_entries(self, queue: Queue) -> list[list[Entry]]:

@@ -35,6 +35,11 @@ class RateGate(Gate):
         self.limit.wait(WHOLE_QUEUE)
 
     @override
+    def reason(self) -> str:
+        limit = self.limit
+        return f"the rate limit of {limit.rate.text} is reached" if limit.holds_back() else ""
+
+    @override
     def hold_back(self) -> None:
         self.limit.hold_back()
 

@@ -47,7 +47,6 @@ class StoredTokens(StateWriter):
         self._name = name
         self._limit = limit
         self._changed_keys: dict[int, dict[bytes, None]] = {}
-        self._is_closed = False
         # The latest clock reading at which a bucket that has not been synced is full.
         self._unsynced_until = 0.0
 
@@ -58,18 +57,12 @@ class StoredTokens(StateWriter):
 
     def delete(self) -> None:
         """Delete the records, because the limit has been removed."""
-        self._is_closed = True
+        self.close()
         if owns_state(self.queue) and not self.queue.deleted:
             delete_state(self.queue, self._name)
 
-    def close(self) -> None:
-        """Write nothing more."""
-        self._is_closed = True
-
     @override
     def write(self, budget: Budget) -> bool:
-        if self._is_closed:
-            return False
         queue, rate, clock = self.queue, self._limit.rate, self._limit.clock()
         fields = CLOCK.pack(
             queue.context.wall_ms(), clock, rate.per_second, rate.burst, self._limit.lowered_by

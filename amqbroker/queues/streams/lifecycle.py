@@ -19,7 +19,7 @@ class Streaming(Feature):
             return
         match event:
             case events.LogOpened():
-                stream.open()
+                stream.log_opened()
             case events.Saving():
                 stream.flush()
             case events.Ended():

@@ -120,7 +120,7 @@ class Stream(StreamBase):
 
     # Life cycle.
 
-    def open(self) -> None:
+    def log_opened(self) -> None:
         """Load the checkpoint. The queue has opened its log, but not yet stored its definition."""
         self.storage.journal().require_feature(STREAMS)
         self.checkpoint.load()
