@@ -39,6 +39,8 @@ ROW_COUNT: Final = 1 << 16
 STATX: Final = Struct("=I76xqI164x")
 STATX_BTIME: Final = 0x800
 AT_FDCWD: Final = -100
+# The broker writes `origin` once, within this time of creating it.
+WRITE_NS_MAX: Final = 500_000_000
 
 
 def birth_time_ns(path: Path) -> int:
@@ -59,8 +61,8 @@ def birth_time_ns(path: Path) -> int:
 def _doubt_about_times(path: Path, status: os.stat_result) -> str:
     """Return why a file's times suggest that it is a copy, or "" if they do not."""
     if born_ns := birth_time_ns(path):
-        is_younger = born_ns > status.st_mtime_ns
-        return f"the birth time of {path} is later than its last write" if is_younger else ""
+        is_overwritten = status.st_mtime_ns > born_ns + WRITE_NS_MAX
+        return f"{path} was overwritten after its birth time" if is_overwritten else ""
     # Kubernetes makes all files writable for their group whenever it starts a pod.
     if status.st_ctime_ns == status.st_mtime_ns or status.st_mode & stat.S_IWGRP:
         return ""
@@ -106,6 +108,9 @@ class Origin:
                         if inode
                         else "it has been restored"
                     )
+                elif birth_time_ns(path) > status.st_mtime_ns:
+                    self.evidence.is_copy = True
+                    self.reason = f"the birth time of {path} is later than its last write"
                 elif doubt := _doubt_about_times(path, status):
                     self.evidence.may_be_copy, self.reason = True, doubt
                 return bytes(history_id)

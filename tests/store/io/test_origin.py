@@ -166,6 +166,15 @@ def test_the_birth_time_tells_a_copy_from_a_change_of_attributes(tmp_path):
     assert verdict(tmp_path) == (False, False)
     copy_origin_with_its_inode_number(tmp_path)
     change_only_the_change_time(tmp_path, 0o660)
+    assert verdict(tmp_path) == (True, True)
+
+
+def test_a_copy_over_the_directory_is_noticed_without_its_times(tmp_path):
+    verdict(tmp_path)
+    if not origin.birth_time_ns(tmp_path / ORIGIN_NAME):
+        pytest.skip("this file system has no birth times")
+    later_ns = (tmp_path / ORIGIN_NAME).stat().st_mtime_ns + 10**9
+    os.utime(tmp_path / ORIGIN_NAME, ns=(later_ns, later_ns))
     assert verdict(tmp_path) == (True, False)
 
 
