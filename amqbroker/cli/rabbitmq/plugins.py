@@ -133,6 +133,11 @@ def _indent_lines(names: list[str]) -> list[str]:
     return [f"  {name}" for name in names]
 
 
+def _active_plugins(marked: list[str]) -> list[str]:
+    """Return the plugins that count as enabled. A tool must not skip enabling the events."""
+    return [name for name in PLUGINS if name != EVENT_PLUGIN or name in marked]
+
+
 def _list_plugins(
     call: Call, pattern: str, enabled: bool, explicit: bool, minimal: bool, verbose: bool
 ) -> Document:
@@ -141,7 +146,9 @@ def _list_plugins(
         matching = [name for name in PLUGINS if re.search(pattern, name)]
     except re.error as error:
         raise click.UsageError(f"{pattern!r} is not a valid regular expression: {error}") from None
-    names = [name for name in matching if name in marked or not explicit]
+    active = _active_plugins(marked)
+    listed = marked if explicit else active if enabled else PLUGINS
+    names = [name for name in matching if name in listed]
     if minimal:
         return Document("\n".join(names) or None, {"format": "minimal", "plugins": names})
     lines = [
@@ -150,14 +157,14 @@ def _list_plugins(
         " |/",
     ]
     width = max(map(len, names), default=0)
-    lines += [
-        f"[{'E' if name in marked else 'e'}*] {name:<{width}} {__version__}" for name in names
-    ]
+    flags = dict.fromkeys(active, "e*") | dict.fromkeys(marked, "E*")
+    lines += [f"[{flags.get(name, '  ')}] {name:<{width}} {__version__}" for name in names]
+    states = dict.fromkeys(active, "implicit") | dict.fromkeys(marked, "enabled")
     value = [
         {
-            "enabled": "enabled" if name in marked else "implicit",
+            "enabled": states.get(name, "not_enabled"),
             "name": name,
-            "running": True,
+            "running": name in active,
             "version": __version__,
         }
         for name in names
@@ -166,13 +173,14 @@ def _list_plugins(
 
 
 def _is_enabled(call: Call, plugins: tuple[str, ...], offline: bool) -> str:
-    missing = [name for name in plugins if name not in PLUGINS]
+    active = _active_plugins(enabled_plugins()[0])
+    missing = [name for name in plugins if name not in active]
     if missing:
         verb = "is" if len(missing) == 1 else "are"
         raise ToolError(
             EXIT_UNAVAILABLE,
             f"Plugin {', '.join(missing)} {verb} not enabled on node {call.node}. "
-            f"Enabled plugins and dependencies: {', '.join(PLUGINS)}",
+            f"Enabled plugins and dependencies: {', '.join(active)}",
         )
     return "\n".join(f"Plugin {name} is enabled on node {call.node}" for name in plugins)
 
@@ -194,7 +202,7 @@ PLUGIN_COMMANDS: Final = (
         'Listing plugins with pattern "{pattern}" ...',
         _list_plugins,
         click.Argument(["pattern"], default=".*"),
-        click.Option(["-e", "--enabled"], is_flag=True, help="Ignored: all plugins are enabled."),
+        click.Option(["-e", "--enabled"], is_flag=True, help="List only enabled plugins."),
         click.Option(
             ["-E", "--explicit"], is_flag=True, help="List only explicitly enabled plugins."
         ),

@@ -8,6 +8,7 @@ import pytest
 
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.testing import Broker, broker
+from tests.support.admin import ctl
 from tests.support.admin.rabbitmqctl import invoke
 
 HASH, EVENTS = "rabbitmq_consistent_hash_exchange", "rabbitmq_event_exchange"
@@ -86,7 +87,11 @@ def test_the_event_plugin_admits_listeners_until_it_is_disabled(tmp_path: Path) 
         invoke(running, "set_permissions", "listener", ".*", ".*", ".*")
         assert invoke(running, "enable", HASH).stderr == ""
         assert "auth.event_readers" in refusal_of_a_listener(running)
+        assert EVENTS not in invoke(running, "list", "-e", "-m").stdout
+        assert invoke(running, "is_enabled", EVENTS).exit_code == 69
         assert invoke(running, "enable", EVENTS).stderr == ""
+        assert EVENTS in invoke(running, "list", "-e", "-m").stdout
+        assert invoke(running, "is_enabled", EVENTS).exit_code == 0
         assert refusal_of_a_listener(running) == ""
         running.restart()
         assert refusal_of_a_listener(running) == ""
@@ -109,3 +114,10 @@ def test_a_plugin_that_stays_off_names_its_setting(has_listeners: bool) -> None:
     logins = ["auth.http.user_path", "auth.oauth.resource_server_id", "tls.mechanisms"]
     http = [] if has_listeners else ["management.listeners", "management.metrics_listeners"]
     assert (result.exit_code, named) == (0, logins + http)
+
+
+def test_a_backup_keeps_the_event_plugin(tmp_path: Path) -> None:
+    with broker(data_dir=str(tmp_path / "data")) as running:
+        invoke(running, "enable", EVENTS)
+        assert ctl.invoke(running, "backup", str(tmp_path / "backup")).exit_code == 0
+    assert explicit(str(tmp_path / "backup")) == [EVENTS]
