@@ -89,6 +89,10 @@ def test_an_unknown_algorithm_in_an_export_costs_only_that_users_password():
         None,
         PBKDF2_HASH,
     ]
+    misspelt = USER | {"hashing_algorithm": "rabbit_password_hashing_sha265"}
+    [note] = done(node, {"users": [misspelt], "rabbit_version": "3.13.7"}).notes
+    assert note.startswith("users[0]: the user keeps its password")
+    assert node.broker.users.users["app"].password_hash == PBKDF2_HASH
 
 
 @pytest.mark.long

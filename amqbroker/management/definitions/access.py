@@ -167,7 +167,7 @@ class AccessChecker:
             if not is_argon2(stored):
                 reader.add_error(NATIVE_HASH_FIELD, "must start with $argon2id$")
                 return None
-            return self._checked_hash(reader, NATIVE_HASH_FIELD, stored)
+            return self._checked_hash(reader, NATIVE_HASH_FIELD, stored, None)
         password = reader.text("password", "")
         current = self._broker.users.password_hash(name)
         stored = stored_hash(reader.text("password_hash", ""))
@@ -183,16 +183,18 @@ class AccessChecker:
             return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
         if not stored:
             return None
-        return self._checked_hash(reader, "password_hash", stored)
+        return self._checked_hash(reader, "password_hash", stored, current)
 
-    def _checked_hash(self, reader: EntryReader, key: str, stored: str) -> str | None:
+    def _checked_hash(
+        self, reader: EntryReader, key: str, stored: str, current: str | None
+    ) -> str | None:
         algorithm = reader.text("hashing_algorithm", "")
         # In a handwritten file, an unknown name is more likely a mistake than a plugin's module.
         is_known = is_argon2(stored) or is_known_algorithm(algorithm)
         if self._plan.is_foreign_export and not is_known:
-            text = "the user has no password, because its hashing algorithm is unknown: set one"
-            self._plan.add_note(reader, text)
-            return None
+            outcome = "keeps its password" if current else "has no password"
+            self._plan.add_note(reader, f"the user {outcome}: its hashing algorithm is unknown")
+            return current
         try:
             check_hash(stored)
         except ValueError as error:
