@@ -125,6 +125,7 @@ class StoredPublishes:
         broker, nodes, remaining = self._broker, self._nodes, []
         if not (self._numbers and nodes.is_ready) or nodes.is_leaving:
             return
+        lost_count = 0
         room = 0 if self._forwarding.is_buffer_full() else BUFFERED_BYTES_MAX
         for number in self._numbers:
             name = f"{RECORD_PREFIX}{number}"
@@ -138,9 +139,12 @@ class StoredPublishes:
                 message = Message(0, address, 0, header, body, True)
                 room -= int(message.cost)
                 if queue is None:
-                    broker.context.ledger.totals.add(reasons.NODE_LOST, 1)
+                    lost_count += 1
                 else:
                     self._begun_queues.add(queue)
                     self._forwarding.republish(queue, message)
             broker.journal.put_state(WHOLE_NODE, name, b"")
         self._numbers = remaining
+        if lost_count:
+            broker.context.ledger.totals.add(reasons.NODE_LOST, lost_count)
+            broker.log(WARNING, f"discarding {lost_count} stored publishes: their queues are gone")
