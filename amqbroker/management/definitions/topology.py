@@ -46,6 +46,7 @@ from amqbroker.queues.rules.arguments import (
     drop_max_priority,
     queue_type,
     same_value,
+    without_unobtainable,
 )
 from amqbroker.queues.rules.policies import (
     ALTERNATE_EXCHANGE,
@@ -195,7 +196,11 @@ class TopologyChecker:
             old_flags: Table = {"durable": existing.durable, "auto_delete": existing.auto_delete}
             old_flags |= {"exclusive": True} if existing.owner else {}
             self._note_conflict(reader, resource, old_flags, flags)
-            if changes := _argument_changes(existing, arguments):
+            wanted = without_unobtainable(arguments, existing.arguments)
+            for key in arguments.keys() - wanted.keys():
+                text = f"argument {key} of {resource} has no effect: only a new queue can have it"
+                plan.add_note(reader, text)
+            if changes := _argument_changes(existing, wanted):
                 plan.queue_changes[vhost, name] = changes
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
             table_to_json(existing.arguments), arguments

@@ -24,6 +24,7 @@ from amqbroker.queue_options import (
     per_second,
 )
 from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
+from amqbroker.releases import release_for_argument
 
 # Delayed retries (queues/rules/backoff.py).
 RETRY_TYPE: Final = "x-delayed-retry-type"
@@ -301,6 +302,21 @@ def compared_arguments(current: Table) -> tuple[str, ...]:
     """Return the arguments that a redeclaration of a queue with these arguments must repeat."""
     kind = type_of(current)
     return _COMPARED_FOR_CLASSIC if kind is CLASSIC_TYPE else kind.arguments
+
+
+def without_unobtainable(received: Table, current: Table) -> Table:
+    """Omit the arguments that only a new queue can get, and that an earlier release ignored.
+
+    An application may have added one to its declaration at a time when that had no effect.
+    """
+    return {
+        key: value
+        for key, value in received.items()
+        if key in current
+        or key not in ARGUMENTS
+        or ARGUMENTS[key].changeable
+        or release_for_argument(key, value) == 0
+    }
 
 
 def are_equivalent(received: Table, current: Table) -> bool:

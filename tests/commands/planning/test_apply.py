@@ -331,3 +331,10 @@ def test_a_queue_on_a_stopped_node_is_neither_limited_nor_pruned(cluster):
     with pytest.raises(ManagementError, match="unknown number"):
         cluster.apply({"queues": [queue("q", max_length=100)]})
     assert "did not answer" in spared(cluster.apply({"queues": []}, prune="^q"))["q"]
+
+
+def test_an_initial_offset_does_not_stop_the_deployment_of_an_existing_stream(site):
+    site.apply({"queues": [queue("s", queue_type="stream")]})
+    result = site.apply({"queues": [queue("s", queue_type="stream", stream_initial_offset=7)]})
+    assert result["changes"] == []
+    assert "only a new queue can have it" in str(result)

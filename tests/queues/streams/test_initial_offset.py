@@ -76,3 +76,10 @@ def test_the_offset_cannot_change(node, ch):
         Queue.Declare(queue="s", durable=True, arguments={"x-queue-type": "stream", ARGUMENT: 8})
     )
     assert f"inequivalent arg '{ARGUMENT}'" in ch.expect_channel_close(406).reply_text
+
+
+def test_a_stream_without_the_argument_ignores_it_as_in_release_0_11(node, ch):
+    declare(ch)
+    declare(ch, {ARGUMENT: 7})
+    assert ARGUMENT not in node.queue("s").arguments
+    assert "only a new queue can have it" in node.log_lines[-1]
