@@ -6,6 +6,7 @@ from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.core.topology.deletion_jobs import may_delete
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
 from amqbroker.server.loop.runner import Runner
+from amqbroker.sessions.registry import registry_of
 
 
 async def wait_for_cleanup(runner: Runner) -> None:
@@ -15,7 +16,8 @@ async def wait_for_cleanup(runner: Runner) -> None:
 
 async def wait_for_requeues(runner: Runner) -> None:
     """Wait until the channels that have closed so far have requeued their deliveries."""
-    await _wait_until(runner, all_have_left(runner.node.registry.closing_channels))
+    # The runner of a rehearsal has only a broker.
+    await _wait_until(runner, all_have_left(registry_of(runner.node.broker).closing_channels))
 
 
 async def wait_for_running_deletions(runner: Runner) -> None:

@@ -9,6 +9,7 @@ import inspect
 import json
 import re
 import tomllib
+from annotationlib import Format
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -71,12 +72,12 @@ def names() -> Iterator[str]:
     """Yield the documented Python names and the names that the pytest plugin provides."""
     yield f"import amqbroker.__version__ {type(amqbroker.__version__).__name__}"
     for name in ("broker", "Broker", "cluster"):
-        yield f"import amqbroker.testing.{name}{inspect.signature(getattr(testing, name))}"
+        yield f"import amqbroker.testing.{name}{signature_of(getattr(testing, name))}"
     for owner in (testing.Broker, testing.Cluster):
         for name, thing in inspect.getmembers(owner):
             if name.startswith("_"):
                 continue
-            shown = [""] if isinstance(thing, property) else signatures(inspect.signature(thing))
+            shown = [""] if isinstance(thing, property) else signatures(signature_of(thing))
             yield from (f"import amqbroker.testing.{owner.__name__}.{name}{each}" for each in shown)
     assert pytest_plugin.amqp_broker
     yield "pytest fixtures amqp_broker"
@@ -84,6 +85,10 @@ def names() -> Iterator[str]:
     configured = SimpleNamespace(addinivalue_line=lambda _name, line: markers.append(line))
     pytest_plugin.pytest_configure(configured)
     yield from (f"pytest markers @pytest.mark.{marker}" for marker in markers)
+
+
+def signature_of(function) -> inspect.Signature:
+    return inspect.signature(function, annotation_format=Format.STRING)
 
 
 def signatures(signature: inspect.Signature) -> list[inspect.Signature]:

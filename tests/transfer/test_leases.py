@@ -337,6 +337,7 @@ def test_a_leader_change_ends_the_queues_leases(
     heard = lender.heard
     node.queue("q").resign()
     held = release_queue(node.broker, node.queue("q"))
+    node.queue("q").end_serving()
     assert [(entry.message.body, entry.outstanding) for entry in held] == [
         (b"1", False),
         (b"2", False),

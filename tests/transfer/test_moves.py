@@ -312,6 +312,8 @@ def test_a_leader_change_releases_the_messages_that_a_move_holds(
     move.send_batch(10, 1)
     queue = node.queue("q")
     (entry,) = release_queue(node.broker, queue)
+    queue.end_serving()
+    queue.begin_serving()
     assert (entry.message.body, entry.outstanding, queue.unacked_count) == (b"1", False, 0)
     assert (move.is_aborted(), move.held_entries()) == (True, [])
     move.end()
