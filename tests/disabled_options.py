@@ -64,9 +64,7 @@ _CHECKS_BY_FILE = {
     "queues/deduplication/test_message_ids.py": {
         "deduplication-header": "several_headers_combine_into_one_deduplication_id"
     },
-    "queues/deduplication/test_link_ids.py": {
-        "link-ids": "a_repeated_message_is_confirmed_and_dropped"
-    },
+    "queues/test_link_ids.py": {"link-ids": "a_repeated_message_is_confirmed_and_dropped"},
     "queues/deduplication/test_until_finished.py": {
         "deduplication-mode": "an_id_is_free_once_its_message_is_finished"
     },

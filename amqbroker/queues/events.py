@@ -33,7 +33,9 @@ class RulesChanged:
 
 @final
 class LogOpened:
-    """The queue is durable or replicated, and has opened its log in this journal."""
+    """The queue is durable or replicated, and has opened its log in this journal. A queue without
+    any part or admission omits this event.
+    """
 
     def __init__(self, journal: Journal) -> None:
         self.journal = journal

@@ -201,7 +201,7 @@ def enqueue(queue: Queue, message: Message, flags: i64) -> i64:
     if queue.is_delay_queue:
         return delays.enqueue(queue, message)
     line = queue.line_for(message)
-    if (position := _screen(queue, message, flags)) != ADMITTED:
+    if queue.admissions and (position := _screen(queue, message, flags)) != ADMITTED:
         return position
     must_check = queue.is_closed or (flags & CAPACITY_CHECKED == 0 and may_refuse(queue, message))
     is_published = flags & IGNORE_LIMITS == 0
@@ -247,7 +247,7 @@ def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
     if queue.stream is not None:
         return queue.stream.append(message)
     position = line.append(message, expires_at)
-    schedule = queue.find(Schedule)
+    schedule = queue.find(Schedule) if queue.waiting_lists() else None
     if schedule is not None and (entry := line.ready.last_appended()) is not None:
         is_held = schedule.arrived(entry)
         if is_held and queue.watermark is not None:
