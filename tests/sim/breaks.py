@@ -17,7 +17,6 @@ from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
 from amqbroker.core.dead_letters import router
 from amqbroker.node import Node
-from amqbroker.queues import events
 from amqbroker.queues.deduplication import cache as deduplication
 from amqbroker.queues.limits import idle_timeout, length_limits
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
@@ -25,6 +24,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.rates import delivery_rate, queue_rate
 from amqbroker.queues.replication import replica
 from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.serving import Serving
 from amqbroker.queues.waiting import groups
 from amqbroker.queues.waiting import lifecycle as waiting_lifecycle
 from amqbroker.sessions.consume.consumer import ChannelConsumer
@@ -349,20 +349,19 @@ def _forget_settings(patch):
 
 def _expire_anywhere(patch):
     """A node expires an idle queue although it is not the queue's leader."""
-    cancel_serving = Queue.cancel_serving
-
-    def keep_timeout(self):
-        idle_timeout.start_idle_timeout(self)
-        cancel_serving(self)
-
-    def leave_running(self, queue, event):
-        if not isinstance(event, events.Ended):
-            handle(self, queue, event)
-
     handle = idle_timeout.IdleExpiry.handle
-    patch(Queue, "cancel_serving", keep_timeout)
-    patch(idle_timeout.IdleExpiry, "handle", leave_running)
-    patch(IdleTimeout, "is_running", lambda self: not self.queue.deleted)
+
+    def handle_anywhere(self, queue, event):
+        serving = queue.serving
+        queue.serving = serving or Serving(queue.settings(), queue.context.now)
+        handle(self, queue, event)
+        queue.serving = serving
+
+    def is_running(self):
+        return not self.queue.deleted and self.queue.rules.expires_ms > 0
+
+    patch(idle_timeout.IdleExpiry, "handle", handle_anywhere)
+    patch(IdleTimeout, "is_running", is_running)
 
 
 def _hand_over_early(patch):

@@ -40,7 +40,7 @@ SEEDS = {
     "lose-a-turn": 0,
     "publish-when-cut-off": 1,
     "forget-settings": 0,
-    "expire-anywhere": 308,
+    "expire-anywhere": 310,
     "hand-over-early": 59,
     "keep-ids": 231,
     "evict-newest-ids": 1,
