@@ -129,7 +129,7 @@ class UsageMeasurement:
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate the memory usage at once."""
     measurement = UsageMeasurement(broker, base)
-    measurement.step(len(broker.connections.all()) + len(broker.queues_by_id))
+    measurement.step(len(broker.connections.all()) + len(broker.context.census.with_state))
     return measurement.usage
 
 
