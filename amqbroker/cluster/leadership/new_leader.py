@@ -482,6 +482,9 @@ class NewLeader:
         guesses = estimate_deliveries(queue, takeover.term, absent, held, marks)
         held.extend(guesses)
         self._nodes.pace.spend(len(guesses) // DELIVERIES_PER_STEP)
+        if (cache := deduplication_of(queue)) is not None:
+            # The replica still lists every message. The ready lists will lack the claimed ones.
+            cache.find_messages()
         queue.begin_serving()
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held, marks)
         load_serving(queue, len(entries), is_planned=inheritance is not None, is_paced=True)
@@ -610,8 +613,6 @@ def _promote(
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
     forget_horizons(queue)
-    if (cache := deduplication_of(queue)) is not None:
-        cache.find_messages()
     return entries
 
 
