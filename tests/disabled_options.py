@@ -4,6 +4,7 @@ As a pytest plugin, this module runs each test of `CHECKS` with its option disab
 """
 
 import inspect
+from annotationlib import Format
 
 import pytest
 
@@ -129,7 +130,7 @@ def disable(option, patch):
 
     def convert(owner, parameter, method="__init__"):
         original = getattr(owner, method)
-        signature = inspect.signature(original)
+        signature = inspect.signature(original, annotation_format=Format.STRING)
 
         def init(*arguments, **named):
             bound = signature.bind(*arguments, **named)
