@@ -92,7 +92,7 @@ exec {sys.executable} -m tests.security.network
 def test_guest_is_refused_from_a_non_loopback_address() -> None:
     """Runs in a private network namespace, with an address added for the test."""
     if subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode:
-        pytest.skip("a network of its own is not allowed here")
+        pytest.skip("creating a network namespace needs root")
     done = subprocess.run(
         ["unshare", "--net", "sh", "-c", NETWORK],
         cwd=ROOT,

@@ -35,6 +35,7 @@ RABBITMQ_MEMORY: Final = {
     "code": "base",
     "allocated_unused": "unused",
 } | dict.fromkeys(
+    # One string, because the formatter would give each name of a list its own line.
     """connection_readers connection_writers quorum_queue_procs stream_queue_procs
     stream_queue_replica_reader_procs stream_queue_coordinator_procs plugins other_proc metrics
     mgmt_db mnesia quorum_ets metadata_store_ets other_ets msg_index atom other_system

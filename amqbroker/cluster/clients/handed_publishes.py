@@ -34,7 +34,7 @@ from amqbroker.releases import HANDED_PUBLISHES_RELEASE
 
 BATCH_COUNT_MAX: Final = 1024
 BATCH_BYTES_MAX: Final = 1024 * 1024
-# A node with a memory alarm takes no more than this, because its disk may not keep up with a spill.
+# The most bytes to hand to a node with a memory alarm, whose disk may be too slow for more.
 ALARM_BYTES_MAX: Final = BUFFERED_BYTES_MAX
 
 

@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of dead-lettering."""
+"""The public interface of dead-lettering."""
 
 from amqbroker.queues.dead_letters.backlog import (
     DeadLetterBacklog,

@@ -12,7 +12,7 @@ from amqbroker.queues.rules.effective import Rules
 
 @final
 class Deduplication(Feature):
-    """The deduplication cache. It has a log of its own, so a new leader loads nothing."""
+    """The life cycle of the deduplication cache. Every replica keeps its own copy up to date."""
 
     @override
     def handle(self, queue: Queue, event: events.Event) -> None:

@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of deduplication."""
+"""The public interface of deduplication."""
 
 from amqbroker.queues.deduplication.cache import DeduplicationCache, deduplication_of
 from amqbroker.queues.deduplication.late_acks import LateAckGuards

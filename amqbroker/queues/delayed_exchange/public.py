@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of the delay queues."""
+"""The public interface of the delay queues."""
 
 from amqbroker.queues.delayed_exchange.delay_headers import has_only_delay, requested_delay_ms
 from amqbroker.queues.delayed_exchange.delays import (

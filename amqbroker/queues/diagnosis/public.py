@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of the observations."""
+"""The public interface of queue diagnosis."""
 
 from amqbroker.queues.diagnosis.failures import REPEATS_MIN, Failures, fate_of
 from amqbroker.queues.diagnosis.holds import Hold, Holds

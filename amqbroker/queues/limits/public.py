@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of the limits."""
+"""The public interface of the limits."""
 
 from amqbroker.queues.limits.admission import (
     NEVER,

@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of the rate limits."""
+"""The public interface of the rate limits."""
 
 from amqbroker.queues.rates.delivery_rate import WHOLE_QUEUE
 from amqbroker.queues.rates.queue_rate import rate_limit_of

@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of streams."""
+"""The public interface of streams."""
 
 from amqbroker.queues.streams.queue_type import STREAM_TYPE
 from amqbroker.queues.streams.retention import has_limits

@@ -1,4 +1,4 @@
-"""What code outside queues/ may use of the waiting messages."""
+"""The public interface of the waiting messages."""
 
 from amqbroker.queues.waiting.due_tasks import DUE_TASK_DIVISOR
 from amqbroker.queues.waiting.groups import (

@@ -36,6 +36,6 @@ def test_only_the_addresses_of_this_machine_are_local(nonlocal_bind):
     """The addresses and settings exist only in a private network namespace."""
     isolated = ["sh", "-c", 'unshare --net sh -c "$0" sh "$@"', NETWORK.format(nonlocal_bind)]
     if subprocess.run([*isolated, "true"], capture_output=True, timeout=WAIT_S).returncode:
-        pytest.skip("a network of its own is not allowed here")
+        pytest.skip("creating a network namespace needs root")
     command = [*isolated, sys.executable, "-c", PROGRAM, *OWN, *FOREIGN]
     assert subprocess.check_output(command, text=True, timeout=WAIT_S).split() == OWN
